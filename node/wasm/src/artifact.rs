@@ -28,9 +28,11 @@ use crate::http::Linked;
 use crate::linker::Engines;
 use crate::wasi::guest::Guest;
 
-/// Artifacts kept although no container runs them now, because the next one is likely to be soon.
+/// Number of recently prepared artifacts that stay loaded without a container, since they are likely to be needed
+/// again.
 const KEPT: usize = 32;
-/// An artifact that no container runs at two checks in a row, this far apart, is unloaded. Its code stays on the disk.
+/// The interval of unload checks. An artifact that is unused at two consecutive checks is unloaded; its code stays on
+/// disk.
 const UNLOAD_CHECK: Duration = Duration::from_secs(10);
 /// A compilation that uses no CPU is stopped after this many times its CPU time limit.
 const WALL_TIME_FACTOR: u32 = 10;
@@ -45,19 +47,19 @@ pub struct Artifact {
     pub(crate) imports_capabilities: bool,
 }
 
-/// Linked to everything but an instance.
+/// An entry point with its imports linked, ready to instantiate.
 pub(crate) enum Entry {
     Http(Linked),
     Command(Process),
 }
 
 impl Artifact {
-    /// The digest of the bytes it was made from.
+    /// The digest of the WebAssembly binary.
     pub fn digest(&self) -> &str {
         self.digest.as_str()
     }
 
-    /// What kind of container it makes.
+    /// The kind of container that it runs as.
     pub fn world(&self) -> World {
         match self.entry {
             Entry::Http(_) => World::Http,
@@ -78,11 +80,11 @@ pub(crate) struct CompileSettings {
     pub(crate) parallel: usize,
     pub(crate) bytes: usize,
     pub(crate) time: Duration,
-    /// None: by a thread of this process.
+    /// `None` compiles in a thread of this process.
     pub(crate) compiler: Option<Compiler>,
 }
 
-/// The artifacts of this process. A cheap clone shares them.
+/// The artifacts of this process. Clones are cheap and share them.
 #[derive(Clone)]
 pub(crate) struct Artifacts {
     inner: Arc<Inner>,
@@ -100,13 +102,13 @@ struct Inner {
 #[derive(Default)]
 struct Index {
     slots: HashMap<Digest, Arc<Slot>>,
-    /// Each with whether the last check found it unused.
+    /// Recent artifacts, each with whether it was unused at the last check.
     recent: VecDeque<(Arc<Artifact>, bool)>,
     /// The last artifacts that can never run, so that restarts of their pods do not compile them again.
     rejected: VecDeque<(Digest, PrepareError)>,
 }
 
-/// One digest: held while it is being prepared, so that it is prepared once.
+/// The slot of one digest. It is locked during preparation, so that each artifact is prepared once.
 type Slot = tokio::sync::Mutex<Weak<Artifact>>;
 
 impl Artifacts {
@@ -127,14 +129,14 @@ impl Artifacts {
         &self.inner.metrics
     }
 
-    /// The artifact if it is at hand in memory.
+    /// The artifact, if it is loaded.
     pub(crate) fn get(&self, digest: &str) -> Option<Arc<Artifact>> {
         let slot = self.inner.index().slots.get(&Digest::parse(digest)?)?.clone();
         let artifact = slot.try_lock().ok()?.upgrade()?;
         Some(artifact)
     }
 
-    /// Digests of those that containers run, or ran a moment ago.
+    /// The digests of artifacts that containers use or recently used.
     pub(crate) fn in_use(&self) -> HashSet<String> {
         let is_alive = |slot: &Arc<Slot>| slot.try_lock().map_or(true, |weak| weak.strong_count() > 0);
         let index = self.inner.index();
@@ -158,11 +160,11 @@ impl Artifacts {
             unloaded.extend(expires.then(|| Arc::clone(artifact)));
             !expires
         });
-        // Unmapping takes a while, and the lock is free by now.
+        // Unmapping is slow, so it happens after the lock is released.
         drop(unloaded);
     }
 
-    /// Unloads all that no container runs, without waiting for a second check.
+    /// Unloads all unused artifacts without waiting for a second check.
     pub(crate) fn unload_idle(&self) {
         self.unload_unused();
         self.unload_unused();
@@ -172,7 +174,7 @@ impl Artifacts {
         self.inner.cache.as_ref()
     }
 
-    /// Deletes compiled code of others. Returns how many bytes that gave. Blocks on the disk.
+    /// Deletes the compiled code of unused artifacts and returns the bytes freed. Does blocking disk I/O.
     pub(crate) fn remove_unused(&self) -> std::io::Result<u64> {
         let used = self.in_use();
         self.cache().map_or(Ok(0), |cache| {
@@ -180,7 +182,7 @@ impl Artifacts {
         })
     }
 
-    /// The artifact from memory, else from the disk, else compiled from `bytes`, which `on_compile` announces.
+    /// Returns the artifact from memory or disk, or else calls `on_compile` and compiles `bytes`.
     pub(crate) async fn prepare(
         &self,
         digest: &str,
@@ -211,7 +213,7 @@ impl Artifacts {
 
     async fn load(&self, digest: &Digest) -> Option<Artifact> {
         let (inner, digest) = (self.inner.clone(), digest.clone());
-        // Hashing a large file would hold up a serving thread.
+        // Hashing a large file would block a serving thread.
         let loaded = tokio::task::spawn_blocking(move || {
             let code = inner.cache.as_ref()?.load(&inner.engines, &digest)?;
             inner.link(digest, &code).ok()
@@ -251,7 +253,7 @@ impl Artifacts {
             });
             if let Some(built) = built {
                 inner.metrics.compiling.observe(began.elapsed().as_secs_f64());
-                // The caller may have gone by now.
+                // The caller may have dropped the receiver.
                 let _ = sender.send(built);
             }
             if let Some(Err(error)) =
@@ -272,7 +274,7 @@ impl Artifacts {
 }
 
 impl Inner {
-    /// From bytes to an artifact. Blocks its thread, except while it waits for the subprocess.
+    /// Compiles and links an artifact. Blocks its thread, except while it waits for the subprocess.
     async fn build(
         &self,
         digest: Digest,
@@ -329,7 +331,7 @@ impl Inner {
     fn link_component(&self, component: &Component) -> Result<Entry, PrepareError> {
         let exports: Vec<String> =
             component.component_type().exports(component.engine()).map(|(name, _)| name.to_owned()).collect();
-        // Functions of an interface that is offered may still be newer than it.
+        // This can fail for a supported interface if the component imports newer functions of it.
         let linked = self.engines.link(component).map_err(invalid)?;
         let Some((world, preview)) = component::of_exports(exports.iter().map(String::as_str)) else {
             return Err(PrepareError::NoEntryPoint { exports });
@@ -367,7 +369,7 @@ impl Index {
         self.recent.push_back((artifact, false));
         if self.recent.len() > KEPT {
             self.recent.pop_front();
-            // Slots of artifacts that are gone; one that is being prepared has another owner.
+            // Drop the slots of unloaded artifacts. A slot that is being prepared has a second owner.
             self.slots.retain(|_, slot| {
                 Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|weak| weak.strong_count() > 0)
             });

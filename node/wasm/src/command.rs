@@ -21,18 +21,18 @@ use crate::traps::TrapLog;
 use crate::wasi::guest::{Grants, Guest};
 use crate::wasi::preview1::{self, ModuleGuest};
 
-/// `abort`: what a trap comes to.
+/// `SIGABRT`, the exit code for a trap.
 const ABORTED: i32 = 134;
-/// `SIGKILL`, which is what the kernel sends when memory is short.
+/// `SIGKILL`, as sent by the kernel's OOM killer.
 const KILLED: i32 = 137;
 /// `SIGTERM`.
 const TERMINATED: i32 = 143;
 /// `SIGINT`.
 const INTERRUPTED: i32 = 130;
-/// It could not be started at all.
+/// The command could not be started.
 const NOT_STARTED: i32 = 128;
 
-/// A program that is run once, linked to everything but an instance.
+/// A program that runs once, linked and ready to instantiate.
 #[derive(Clone)]
 pub(crate) enum Process {
     /// A core module that exports `_start`.
@@ -85,16 +85,16 @@ pub(crate) struct Command {
 /// How its guest ended.
 #[derive(Debug)]
 enum End {
-    /// By itself, with this code.
+    /// It exited with this code.
     Exited(i32),
-    /// The same, after it was refused memory.
+    /// It exited with this code after an allocation was denied.
     OutOfMemory(i32),
     Failed(Failure),
-    /// It did not begin, for this reason.
+    /// It failed to start, for this reason.
     NotStarted(String),
 }
 
-/// How it ended, as its state tells it.
+/// The termination as reported in the container's state.
 #[derive(Debug, PartialEq, Eq)]
 struct Ended {
     code: i32,
@@ -103,7 +103,7 @@ struct Ended {
 }
 
 impl Command {
-    /// Starts it. `instance` is held until it has ended.
+    /// Starts the command. `instance` is held until it exits.
     pub(crate) fn start(
         host: Arc<Host>,
         component: Process,
@@ -136,13 +136,13 @@ impl Command {
         Self { cancel }
     }
 
-    /// Ends it at its next turn, within a few milliseconds.
+    /// Cancels the command at its next yield, within a few milliseconds.
     pub(crate) fn cancel(&self) {
         self.cancel.cancel();
     }
 }
 
-/// Tells the end, come what may.
+/// Reports the command's termination, even if its task is dropped.
 pub(crate) struct Report {
     state: watch::Sender<State>,
     traps: TrapLog,
@@ -150,13 +150,13 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Tells `state` of the end, `traps` if it was a failure, and `logs` that there is no more.
+    /// On termination, updates `state` and closes `logs`. Failures are recorded in `traps`.
     pub(crate) fn new(state: watch::Sender<State>, traps: TrapLog, logs: LogSink) -> Self {
         Self { state, traps, logs }
     }
 
     fn end(&self, Ended { code, reason, message }: Ended) {
-        // First the log, so that who sees the end can read all of it.
+        // Close the log first, so that it is complete when the exit becomes visible.
         self.logs.close();
         self.state.send_if_modified(|state| {
             let State::Running { started_at } = *state else { return false };
@@ -168,14 +168,14 @@ impl Report {
 
 impl Drop for Report {
     fn drop(&mut self) {
-        // Only if nothing was told before: the task panicked, or its runtime went down.
+        // Takes effect only if no exit was reported: the task panicked, or its runtime shut down.
         let message = "the command's task ended unexpectedly".into();
         self.end(Ended { code: NOT_STARTED, reason: Reason::Error, message });
     }
 }
 
 async fn execute(host: &Host, component: &Process, grants: Arc<Grants>) -> End {
-    // A command is not begun where a folder is missing, whether it would look at it or not.
+    // A command does not start if a mounted directory is missing, even if it would not use it.
     if let Err(error) = grants.fill_mounts().await.and_then(|()| grants.check_mounts()) {
         return End::NotStarted(format!("{error:#}"));
     }
@@ -183,7 +183,7 @@ async fn execute(host: &Host, component: &Process, grants: Arc<Grants>) -> End {
 }
 
 impl End {
-    /// What came of a guest.
+    /// Classifies the result of running a guest.
     fn new(result: wasmtime::Result<Result<(), ()>>, memory: &MemoryLimit) -> Self {
         let code = match result {
             Ok(Ok(())) => 0,
@@ -201,7 +201,7 @@ fn judge(end: End) -> Ended {
     let (code, reason, message) = match end {
         End::Exited(0) | End::OutOfMemory(0) => (0, Reason::Completed, String::new()),
         End::Exited(code) => (code, Reason::Error, String::new()),
-        // Languages that catch the refusal as an exception end like this.
+        // Languages that catch the failed allocation as an exception exit like this.
         End::OutOfMemory(_) => (KILLED, Reason::OomKilled, String::new()),
         End::Failed(Failure::Trap(message)) => (ABORTED, Reason::Error, message),
         End::Failed(Failure::OutOfMemory(message)) => (KILLED, Reason::OomKilled, message),

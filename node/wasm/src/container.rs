@@ -21,44 +21,44 @@ use crate::resources::meter::Meter;
 use crate::wasi::console::{Console, StdioOptions};
 use crate::wasi::guest::Grants;
 
-/// Exit code of a process that `SIGKILL` ended: the grace period was not enough.
+/// The `SIGKILL` exit code, used when the grace period expires.
 const KILLED: i32 = 137;
 /// How often a stopping [`Group`] checks whether it is idle.
 const IDLE_POLL: Duration = Duration::from_millis(10);
 
-/// What to start.
+/// The specification of a container to start.
 pub struct ContainerSpec {
     /// The pod it belongs to.
     pub pod: PodIdentity,
-    /// The container's name in the pod; also the name a command finds as its own (`argv[0]`).
+    /// The container's name in the pod, and a command's `argv[0]`.
     pub name: String,
-    /// What it runs.
+    /// The artifact to run.
     pub artifact: Arc<Artifact>,
     /// Arguments after the program's name.
     pub args: Vec<String>,
-    /// The environment, complete: nothing is added to it.
+    /// The complete environment; the runtime adds nothing.
     pub env: Vec<(String, String)>,
-    /// More variables, of other names, which other containers have too.
+    /// Additional variables that are shared with other containers. Their names do not occur in `env`.
     pub shared_env: Vec<Variable>,
-    /// The folders it sees, and no others.
+    /// The only directories that it can access.
     pub mounts: Vec<Mount>,
-    /// Linear memory and tables at most: what one instance begins with, and what all of them grow by or write.
+    /// The limit on linear memory and tables: one instance's initial size, plus what all instances grow by or write.
     pub memory_limit_bytes: Option<u64>,
-    /// Processor time of all its instances together, in thousandths of a core.
+    /// The CPU limit of all its instances together, in millicores.
     pub cpu_limit_millis: Option<u32>,
-    /// Its share of the processors when others want them too, in the same unit.
+    /// The CPU request in millicores, which sets its share under contention.
     pub cpu_request_millis: Option<u32>,
-    /// What it reads through `wasi:config`.
+    /// The values that it reads through `wasi:config`.
     pub config: Vec<(String, String)>,
-    /// Where it may listen by sockets of its own, if it is a command.
+    /// The TCP ports on which a command may listen.
     pub ports: Vec<Port>,
-    /// Where it may take datagrams, if it is a command.
+    /// The UDP ports on which a command may receive.
     pub datagram_ports: Vec<DatagramPort>,
-    /// How often an instance of it is used, if it serves.
+    /// Whether and how an HTTP container reuses instances.
     pub instances: Instances,
-    /// Where standard output and error go. Closed when the container has ended.
+    /// The destination of standard output and error. Closed when the container exits.
     pub logs: LogSink,
-    /// Its input, if it is a command, and whether it has a terminal.
+    /// A command's standard input, and whether it has a terminal.
     pub standard: StdioOptions,
 }
 
@@ -72,7 +72,7 @@ pub struct ContainerOptions {
     pub bindings: Bindings,
 }
 
-/// A container that was started. Dropping it ends it at once.
+/// A started container. Dropping it kills it.
 pub struct Container {
     id: String,
     kind: Kind,
@@ -85,7 +85,7 @@ pub struct Container {
     _artifacts: Box<[Arc<Artifact>]>,
 }
 
-/// What runs it.
+/// The container's implementation.
 pub(crate) enum Kind {
     Http(Arc<HttpContainer>),
     /// Several HTTP components, which may call each other.
@@ -106,7 +106,7 @@ impl Group {
         }
     }
 
-    /// All components take requests until all are idle, because a request in flight may still call another.
+    /// All components accept requests until all are idle, because a request in flight may still call another.
     async fn drain(&self, grace: Duration) -> bool {
         let began = tokio::time::Instant::now();
         while began.elapsed() < grace && self.containers.iter().any(|container| container.is_busy()) {
@@ -132,12 +132,12 @@ impl Container {
         Self { id: new_id(), kind, meter, state, traps, console, ports, _artifacts: artifacts }
     }
 
-    /// `wasmtime://` and a random number: another one for every start.
+    /// `wasmtime://` and a random id that is new for every start.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Answers requests, if this is an HTTP container. Works until the container is stopped, then refuses.
+    /// The request handler of an HTTP container. It refuses requests once the container is stopped.
     pub fn handler(&self) -> Option<Arc<dyn HttpHandler>> {
         match &self.kind {
             Kind::Http(container) => Some(Arc::new(Handler(container.clone()))),
@@ -151,35 +151,36 @@ impl Container {
         if let Kind::Group(group) = &self.kind { &group.handlers } else { &[] }
     }
 
-    /// Its state now and from now on.
+    /// Subscribes to the container's state.
     pub fn state(&self) -> watch::Receiver<State> {
         self.state.subscribe()
     }
 
-    /// Failures of its guests: of single requests, or the one that ended a command and is in its state as well.
+    /// Subscribes to guest failures: those of single requests, or the one that ended a command, which is also in its
+    /// state.
     pub fn traps(&self) -> watch::Receiver<Traps> {
         self.traps.clone()
     }
 
-    /// How clients are attached to it.
+    /// The console that clients attach to.
     pub fn console(&self) -> Console {
         self.console.clone()
     }
 
-    /// Whether it listens on a port by a socket of its own.
+    /// Whether it listens on a port with its own socket.
     pub fn listens(&self) -> bool {
         self.ports.iter().any(Port::is_listening)
     }
 
-    /// What it uses and does.
+    /// The container's usage counters.
     pub fn meter(&self) -> &Arc<Meter> {
         &self.meter
     }
 
-    /// Ends the container, and returns when it has ended.
+    /// Stops the container and waits until it has exited.
     ///
-    /// An HTTP container takes no more requests, and those under way have `grace` to end. A command has no way to
-    /// hear of a signal, and like a process without a handler for `SIGTERM` it ends at once, with exit code 143.
+    /// An HTTP container refuses new requests, and those in flight have `grace` to finish. A command cannot receive
+    /// signals, so like a process without a `SIGTERM` handler it exits at once with code 143.
     pub async fn stop(&self, grace: Duration) {
         match &self.kind {
             Kind::Http(container) => {

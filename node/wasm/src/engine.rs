@@ -8,44 +8,45 @@ use wasmtime::{
     WasmBacktraceDetails, WasmFeatures,
 };
 
-/// Written pages that are reset and kept in a slot when its instance ends, which saves the next instance their page faults. A request
-/// to StarlingMonkey writes most of this. The node pays for it in every slot that such a guest has used.
+/// Bytes of written pages that are reset and stay resident in a slot when its instance ends, which saves the next
+/// instance their page faults. A request to StarlingMonkey writes most of this. Every slot that such a guest has used
+/// costs this much memory.
 const KEPT_MEMORY_BYTES: usize = 1 << 20;
-/// The same where the kernel cannot tell which pages were written (before Linux 6.7): all of these are set back every time.
+/// The same when the kernel cannot report written pages (before Linux 6.7): the whole range is reset every time.
 const BLINDLY_KEPT_BYTES: usize = 64 * 1024;
 /// The same for tables.
 const KEPT_TABLE_BYTES: usize = 4096;
-/// Tables of a live component on average: its own, and that of its shims.
+/// The average number of tables in a live component: its own and those of its shims.
 pub(crate) const TABLES: u32 = 3;
-/// Core instances of one component at most. Interpreters come as some dozens of libraries.
+/// Maximum core instances in one component. Interpreters consist of dozens of libraries.
 const CORE_INSTANCES_MAX: u32 = 256;
-/// Linear memories of one component at most; composed components have one each.
+/// Maximum linear memories in one component. A composed component has one for each part.
 pub(crate) const MEMORIES_MAX: u32 = 16;
-/// Tables of one component at most.
+/// Maximum tables in one component.
 const TABLES_MAX: u32 = 32;
-/// Elements of a table at most: enough for all the functions that an artifact may have.
+/// Maximum elements in a table: enough for all the functions that an artifact may have.
 pub(crate) const TABLE_ELEMENTS: usize = 1 << 18;
-/// One linear memory: all that 32 bits reach.
+/// Maximum size of a linear memory: the whole 32-bit address space.
 pub(crate) const MEMORY_BYTES: usize = 4 << 30;
-/// The host's record of one instance at most. It reserves 32 bytes for each function that is in a table.
+/// Maximum size of the host's metadata for one instance. It reserves 32 bytes for each function in a table.
 const INSTANCE_BYTES: usize = (1 << 20) + 32 * TABLE_ELEMENTS;
-/// Stacks for each unit of weight with [`Abi::Async`]. A part lets no task in while one is blocked in it, so an instance needs
-/// one for each of its nested components, and one to hand them what they wait for.
+/// Stacks for each unit of weight with [`Abi::Async`]. A nested component admits no task while one is blocked in it, so
+/// an instance needs one stack for each nested component, and one for the task that unblocks them.
 const ASYNC_STACKS: u32 = 2;
 /// Wasmtime's default features. They are listed so that an upgrade enables nothing that the memory limit does not count, such as
 /// error contexts or the stacks of continuations.
 pub(crate) const FEATURES: WasmFeatures =
     WasmFeatures::WASM3.union(WasmFeatures::COMPONENT_MODEL).union(WasmFeatures::CM_ASYNC);
 
-/// How many engines a process may come to have, each with pools of its own.
+/// The maximum number of engines in a process. Each has its own pools.
 pub(crate) const ENGINES: u64 = 2;
 
 /// Which canonical ABI of the component model an engine runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Abi {
-    /// The synchronous one alone, which is all that WASI 0.2 has.
+    /// Only the synchronous ABI, which is all that WASI 0.2 uses.
     Sync,
-    /// Tasks, streams and futures too, as WASI 0.3 has them.
+    /// Also the tasks, streams and futures of WASI 0.3.
     Async,
 }
 
@@ -55,7 +56,7 @@ impl Abi {
     }
 }
 
-/// An engine with room for so many live instances.
+/// Creates an engine with pools for `live_instances` instances.
 pub(crate) fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
     Engine::new(&config(abi, live_instances))
 }
@@ -89,7 +90,7 @@ pub(crate) fn config(abi: Abi, live_instances: u32) -> Config {
         .wasm_features(!FEATURES, false)
         .epoch_interruption(true)
         .concurrency_support(abi == Abi::Async)
-        // Source lines in backtraces, where a component brings them.
+        // Source lines in backtraces, if the component has debug info.
         .wasm_backtrace_details(WasmBacktraceDetails::Enable);
     config
 }

@@ -5,7 +5,7 @@ use wasmtime::WasmBacktrace;
 use crate::resources::host_memory::HOST_MEMORY_EXCEEDED;
 use crate::resources::memory::{DirtyPagesExceeded, MemoryLimit};
 
-/// What a termination message may have.
+/// The size limit of a termination message.
 const MESSAGE_BYTES: usize = 4096;
 
 /// A failure of a guest.
@@ -13,21 +13,21 @@ const MESSAGE_BYTES: usize = 4096;
 pub(crate) enum Failure {
     /// It trapped.
     Trap(String),
-    /// It trapped after it was refused memory beyond its limit.
+    /// It trapped after an allocation beyond its limit was denied.
     OutOfMemory(String),
-    /// There was no room for another instance.
+    /// The instance pool was exhausted.
     NoRoom,
-    /// It was ended from outside.
+    /// It was cancelled.
     Cancelled,
 }
 
 impl Failure {
-    /// What the error of an instantiation or a call means.
+    /// Classifies the error of an instantiation or a call.
     pub(crate) fn new(error: &wasmtime::Error, memory: &MemoryLimit) -> Self {
         if error.is::<wasmtime::PoolConcurrencyLimitError>() {
             return Self::NoRoom;
         }
-        // Its own error may only be of a handle that was taken from it.
+        // The guest's own error may only concern a handle that the host revoked.
         if memory.host_memory_exceeded {
             return Self::OutOfMemory(with_frames(HOST_MEMORY_EXCEEDED.to_owned(), error));
         }
@@ -38,15 +38,15 @@ impl Failure {
     }
 }
 
-/// `wasm trap: …`, then the stack: a line for each frame, and where the component has debug information, lines that name
-/// its functions and their places in the source.
+/// `wasm trap: …`, then the backtrace: a line for each frame, plus function names and source locations if the component
+/// has debug info.
 fn describe(error: &wasmtime::Error) -> String {
     with_frames(error.root_cause().to_string(), error)
 }
 
 fn with_frames(mut text: String, error: &wasmtime::Error) -> String {
     if let Some(backtrace) = error.downcast_ref::<WasmBacktrace>() {
-        // Its first line only says that this is a backtrace. Names are demangled by this formatting alone.
+        // Skip the heading line. Only this formatting demangles names.
         let trace = backtrace.to_string();
         for line in trace.lines().skip(1) {
             text.push('\n');
@@ -56,7 +56,7 @@ fn with_frames(mut text: String, error: &wasmtime::Error) -> String {
     first_lines(&text, MESSAGE_BYTES).to_owned()
 }
 
-/// As many whole lines as so many bytes can hold; of a first line that is longer, its beginning.
+/// The whole lines that fit into `bytes`, or the start of the first line if that is longer.
 pub fn first_lines(text: &str, bytes: usize) -> &str {
     if text.len() <= bytes {
         return text;

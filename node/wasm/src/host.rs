@@ -9,16 +9,16 @@ use crate::resources::descriptors::Descriptors;
 use crate::resources::pool::ResourcePool;
 use crate::scheduling::Scheduler;
 
-/// What the guests of this process share.
+/// The state shared by all guests of this process.
 pub(crate) struct Host {
     pub(crate) scheduler: Arc<Scheduler>,
-    /// The instances that may live. One that is kept without a request goes when it is wanted.
+    /// The pool of live instances. An idle reused instance is dropped when its slot is needed.
     pub(crate) instances: Arc<ResourcePool>,
     pub(crate) descriptors: Descriptors,
-    /// Requests that failed by a trap, and those that failed for want of memory.
+    /// The numbers of requests that failed with a trap, and that ran out of memory.
     pub(crate) trapped: AtomicU64,
     pub(crate) out_of_memory: AtomicU64,
 
-    /// Where tasks of containers run.
+    /// The Tokio runtime for the containers' tasks.
     pub(crate) handle: Handle,
 }

@@ -1,7 +1,8 @@
 //! Runs an HTTP container, by default with a fresh instance for each request.
 //!
-//! A fresh guest is polled by whoever waits for it: first the call, then the response body. So it needs no task of its own, and runs no
-//! faster than its client reads. Work that is left after the response finishes in a task of the container.
+//! A fresh guest is polled by its caller: first through the call, then through the response body. So it needs no task
+//! of its own, and runs no faster than its client reads. Work that is left after the response finishes in a task of the
+//! container.
 //!
 //! Reused instances each have a task (`reuse`, `worker`).
 
@@ -50,7 +51,7 @@ use crate::wasi::guest::{Grants, Guest};
 
 /// How long a stop waits for cancelled guests, which end at their next yield.
 const CANCEL_WAIT: Duration = Duration::from_millis(10);
-/// How long a guest may go on after a complete response.
+/// How long a guest may continue after a complete response.
 const FINISH_TIME: Duration = Duration::from_secs(30);
 /// Written to the container's log.
 const NO_RESPONSE: &str = "the handler returned without a response, and its instance was dropped";
@@ -59,7 +60,7 @@ const NO_RESPONSE: &str = "the handler returned without a response, and its inst
 pub(crate) struct HttpContainer {
     host: Arc<Host>,
     component: Linked,
-    /// None: as many instances as requests.
+    /// `None` if every request gets a fresh instance.
     pool: Option<Arc<Pool>>,
     grants: Arc<Grants>,
     traps: TrapLog,
@@ -70,7 +71,7 @@ pub(crate) struct HttpContainer {
     cancel: CancellationToken,
 }
 
-/// A request, as a log may show it: what comes after a question mark is often secret.
+/// A request as shown in logs, without the query, which often contains secrets.
 #[derive(Clone)]
 struct RequestLine(Method, Uri);
 
@@ -80,7 +81,7 @@ impl Display for RequestLine {
     }
 }
 
-/// What a request holds as long as it is worked on.
+/// The permits that a request holds while it is in progress.
 struct Admitted {
     _permit: Permit,
     _guest: TaskTrackerToken,
@@ -115,23 +116,23 @@ impl HttpContainer {
         })
     }
 
-    /// Takes no more requests, lets those under way end, and cancels what is left after `grace`. Says whether
-    /// nothing had to be cancelled.
+    /// Refuses new requests, waits for those in flight, and cancels the rest after `grace`. Returns true if nothing had
+    /// to be cancelled.
     pub(crate) async fn drain(&self, grace: Duration) -> bool {
         self.refuse();
         let drained = tokio::time::timeout(grace, self.guests.wait()).await.is_ok();
         self.cancel.cancel();
-        // Whatever it finds: the guests are cancelled, and hold nothing that could not go later.
+        // A timeout is harmless: the guests are cancelled, and their resources can be released later.
         let _ = tokio::time::timeout(CANCEL_WAIT, self.guests.wait()).await;
         drained
     }
 
-    /// Whether a fresh instance is at work.
+    /// Whether a fresh instance is running.
     pub(crate) fn is_busy(&self) -> bool {
         self.pool.is_none() && !self.guests.is_empty()
     }
 
-    /// Ends everything at once.
+    /// Cancels everything immediately.
     pub(crate) fn abandon(&self) {
         self.refuse();
         self.cancel.cancel();
@@ -231,7 +232,7 @@ impl HttpContainer {
         (Err(failure), store)
     }
 
-    /// Notes that `what` failed.
+    /// Records that `what` failed.
     fn count(&self, what: &dyn Display, failure: &Failure) {
         self.traps.record(what, failure);
         let count = match failure {
@@ -263,7 +264,7 @@ impl HttpContainer {
                     Err(_) => return Err(CallError::Refused(Box::new(asked.0))),
                 }
             }
-            // Cancel-safe: a permit that came is given back, a notice that was not taken stays.
+            // Cancel-safe: an acquired permit is released, and an unconsumed notification stays pending.
             let instance = tokio::select! {
                 biased;
                 instance = self.instances.take() => instance,
@@ -326,8 +327,8 @@ impl HttpContainer {
     }
 }
 
-/// The request with an authority for the guest to see: its own, else the pod's address, as HTTP/1.0 has none.
-/// `None` if its `Host` header cannot be one.
+/// Ensures that the request has an authority for the guest, using the pod's address if it has none, as in HTTP/1.0.
+/// `None` if its `Host` header is invalid.
 fn with_authority(mut request: Request<Body>, grants: &Grants) -> Option<Request<Body>> {
     if request.uri().authority().is_some() {
         return Some(request);
@@ -361,7 +362,7 @@ fn call_error(failure: Failure) -> CallError {
     }
 }
 
-/// A request body's error on its way to the guest.
+/// An error of a request body, as passed to the guest.
 struct IncomingError(BoxError);
 
 impl From<IncomingError> for wasmtime_wasi_http::Error {
@@ -373,7 +374,7 @@ impl From<IncomingError> for wasmtime_wasi_http::Error {
     }
 }
 
-/// The container as the proxy calls it.
+/// The container's [`HttpHandler`], which the proxy calls.
 pub(crate) struct Handler(pub(crate) Arc<HttpContainer>);
 
 impl HttpHandler for Handler {

@@ -62,13 +62,13 @@ pub use isopod_node_pod::mount::{Access, LazyFill, Mount};
 pub use isopod_node_pod::runtime::{Reason, State};
 pub use isopod_node_pod::stats::{Latencies, Traps};
 
-/// The former name of [`StdioOptions`].
+/// An alias of [`StdioOptions`], for compatibility.
 pub type Standard = StdioOptions;
 
 /// The wasmtime release line that runs WebAssembly: an LTS, see `Cargo.toml`.
 pub const WASMTIME_VERSION: &str = "48";
 
-/// Instances to which each container has a claim, however many others want.
+/// Instances that each container may take from the pool's reserve, regardless of other containers' demand.
 const RESERVED_INSTANCES: usize = 8;
 
 /// The default of [`Config::compile_time`].
@@ -77,24 +77,24 @@ pub const DEFAULT_COMPILE_TIME: Duration = Duration::from_secs(300);
 /// Settings of the runtime.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where compiled code is kept. Must belong to this user alone, else nothing is kept.
+    /// The directory of the code cache. Caching is disabled unless only this user can write to it.
     pub cache_dir: PathBuf,
-    /// Instances that may live at once; the host's limits may allow fewer.
+    /// Maximum concurrent instances; the host's limits may allow fewer.
     pub live_instances: u32,
-    /// Files that this process may have open, of which guests get a part.
+    /// The process's open file limit, of which guests get a part.
     pub open_files: usize,
-    /// Artifacts compiled at once. As many small ones again may pass them.
+    /// Maximum concurrent compilations. Small artifacts have the same number of additional slots.
     pub compile_parallel: usize,
-    /// Size of an artifact at most.
+    /// Maximum size of an artifact.
     pub compile_bytes: usize,
     /// The CPU time that the [`Compiler`] may use for one artifact, in whole seconds. Any compilation fails after ten times as long.
     pub compile_time: Duration,
-    /// What compiles, with a bound for its memory. None: threads of this process, which have none.
+    /// The memory-limited compiler subprocess. `None` compiles in threads of this process, without a limit.
     pub compiler: Option<Compiler>,
 }
 
 impl Config {
-    /// The defaults, with compiled code kept in `cache_dir`. Raises this process' limit of open files as far as may be.
+    /// The defaults, with the code cache in `cache_dir`. Raises the process's open file limit to its maximum.
     pub fn new(cache_dir: PathBuf) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
@@ -102,7 +102,7 @@ impl Config {
             // Each slot costs the idle process 2 KB. Instances live for milliseconds, except those of commands.
             live_instances: 2_000,
             open_files: system::raise_open_files(),
-            // Half of the cores go on serving.
+            // Leave half of the cores for serving.
             compile_parallel: cores.div_ceil(2),
             // A Python interpreter with its libraries has 40 MB.
             compile_bytes: 128 << 20,
@@ -120,7 +120,7 @@ pub struct Options {
     pub scheduling: Scheduling,
 }
 
-/// The host allows no instances, or the engine does not start.
+/// Why the runtime failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
     /// Not enough memory maps or address space.
@@ -128,7 +128,7 @@ pub enum RuntimeError {
         "failed to reserve address space for instances: raise vm.max_map_count or the address space limit (ulimit -v)"
     )]
     NoRoom,
-    /// The engine refused its settings, or could not reserve its pools.
+    /// The engine rejected its settings, or could not reserve its pools.
     #[error("failed to start the engine: {0}")]
     Engine(String),
     /// The thread that interrupts guests could not be started.
@@ -139,15 +139,15 @@ pub enum RuntimeError {
 /// Why a container did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// As many instances live as this node allows.
+    /// The node's instance limit is reached.
     #[error("all {live_instances} instances of this node are in use")]
     AtCapacity {
-        /// How many that is.
+        /// The limit.
         live_instances: u32,
     },
 }
 
-/// The runtime of this process: to be made once. A cheap clone is another handle.
+/// The WebAssembly runtime. Create one per process; clones are cheap handles.
 #[derive(Clone)]
 pub struct Runtime {
     host: Arc<Host>,
@@ -173,7 +173,7 @@ impl Runtime {
                 "instance limit reduced to fit the host's address space, vm.max_map_count or commit limit"
             );
         }
-        // A guest that writes one byte would be given 2 MiB, and be charged for 4 KiB.
+        // With huge pages, a guest that writes one byte would use 2 MiB but be charged 4 KiB.
         if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
             tracing::warn!(%error, "failed to disable transparent huge pages; guests may exceed their memory limit");
         }
@@ -206,8 +206,8 @@ impl Runtime {
         Ok(Self { host: Arc::new(host), artifacts, _unloader: Arc::new(unloader), live_instances })
     }
 
-    /// Makes an artifact ready to start: checked and compiled in a subprocess or
-    /// loaded from the disk, and linked. Done once per digest, however many ask.
+    /// Makes an artifact ready to start: validates and compiles it in a subprocess or loads it from disk, and links it.
+    /// Concurrent calls for one digest share the work.
     pub async fn prepare(&self, digest: &str, bytes: Bytes) -> Result<Arc<Artifact>, PrepareError> {
         self.prepare_with_progress(digest, bytes, || ()).await
     }
@@ -223,17 +223,17 @@ impl Runtime {
         self.artifacts.prepare(digest, bytes, on_compile).await
     }
 
-    /// The artifact of a digest if it is ready in memory, as it is while any container runs it.
+    /// The artifact of a digest if it is loaded, as it is while any container runs it.
     pub fn cached(&self, digest: &str) -> Option<Arc<Artifact>> {
         self.artifacts.get(digest)
     }
 
-    /// Digests of the artifacts that containers run, or ran a moment ago.
+    /// The digests of artifacts that containers use or recently used.
     pub fn in_use(&self) -> HashSet<String> {
         self.artifacts.in_use()
     }
 
-    /// Deletes the compiled code of all others. Returns how many bytes that gave. Blocks on the disk.
+    /// Deletes the compiled code of unused artifacts and returns the bytes freed. Does blocking disk I/O.
     pub fn remove_unused(&self) -> io::Result<u64> {
         self.artifacts.remove_unused()
     }
@@ -244,7 +244,7 @@ impl Runtime {
         self.artifacts.unload_idle();
     }
 
-    /// The digests that have compiled code on the disk and are not in use, each with its file. Blocks on the disk.
+    /// The unused digests that have compiled code on disk, with each file's metadata. Does blocking disk I/O.
     #[doc(hidden)]
     pub fn stored_code(&self) -> io::Result<Vec<(String, std::fs::Metadata)>> {
         let (used, mut stored) =
@@ -253,7 +253,8 @@ impl Runtime {
         Ok(stored)
     }
 
-    /// Deletes the compiled code of these digests, unless they are in use. Returns how many bytes that gave. Blocks on the disk.
+    /// Deletes the compiled code of these digests, unless they are in use. Returns the bytes freed. Does blocking disk
+    /// I/O.
     #[doc(hidden)]
     pub fn remove_code(&self, digests: &HashSet<String>) -> io::Result<u64> {
         let used = self.in_use();
@@ -261,25 +262,24 @@ impl Runtime {
         self.artifacts.cache().map_or(Ok(0), |cache| cache.remove_where(is_chosen))
     }
 
-    /// Empties the cache of compiled functions. Returns how many bytes that gave. Blocks on the disk.
+    /// Empties the function cache and returns the bytes freed. Does blocking disk I/O.
     #[doc(hidden)]
     pub fn clear_function_cache(&self) -> io::Result<u64> {
         self.artifacts.cache().map_or(Ok(0), |cache| cache.clear_functions())
     }
 
-    /// Starts a container. One that serves is ready at once; a command begins to run.
+    /// Starts a container. An HTTP container is ready at once; a command starts running.
     pub fn start(&self, spec: ContainerSpec, outbound: Arc<dyn Outbound>) -> Result<Container, StartError> {
         self.start_with_options(spec, ContainerOptions::default(), outbound)
     }
 
-    /// Instances that live now: of commands that run, and of requests that are being answered.
+    /// The number of live instances, of running commands and of requests in progress.
     pub fn instances_in_use(&self) -> u32 {
         let free = u32::try_from(self.host.instances.all.free.available_permits()).unwrap_or(u32::MAX);
         self.live_instances.saturating_sub(free)
     }
 
-    /// Requests that failed so far because their instance trapped, and those whose instance wanted memory beyond its
-    /// limit.
+    /// The numbers of requests that have failed with a trap, and by exceeding the memory limit.
     pub fn failed_requests(&self) -> (u64, u64) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (count(&self.host.trapped), count(&self.host.out_of_memory))
@@ -291,13 +291,13 @@ impl Runtime {
         self.host.scheduler.register_metrics(registry);
     }
 
-    /// Instances that can live at once on this node.
+    /// The maximum number of concurrent instances on this node.
     pub fn live_instances(&self) -> u32 {
         self.live_instances
     }
 }
 
-/// Engines for as many of `instances` as the kernel grants: without overcommit it charges for whole pools.
+/// Starts the engines with as many of `instances` as the kernel allows. Without overcommit it charges for whole pools.
 fn start_engines(mut instances: u32) -> Result<(Arc<Engines>, u32), RuntimeError> {
     let mut failure = RuntimeError::NoRoom;
     while instances > 0 {

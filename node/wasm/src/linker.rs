@@ -21,20 +21,20 @@ use crate::wasi::guest::{Guest, HasGuest, add_environment};
 use crate::wasi::preview1::{self, ModuleGuest};
 use crate::wasi::{error_truncation, fields, files, outgoing, sockets};
 
-/// The engines of this process, each within the linker of what it offers.
+/// The engines of this process, each held by its linker.
 pub(crate) struct Engines {
     live_instances: u32,
     synchronous: Linker<Guest>,
     /// For core modules, in the synchronous engine.
     preview1: wasmtime::Linker<ModuleGuest>,
-    /// Made for the first component that needs it.
+    /// Created for the first component that needs it.
     asynchronous: OnceLock<Linker<Guest>>,
-    /// Held meanwhile: there may be no room for its pools twice.
+    /// Held while creating it, since its pools may not fit twice.
     making: Mutex<()>,
 }
 
 impl Engines {
-    /// Each has room for so many live instances.
+    /// Each engine has pools for `live_instances` instances.
     pub(crate) fn new(live_instances: u32) -> wasmtime::Result<Self> {
         let synchronous = linker(&engine(Abi::Sync, live_instances)?)?;
         let preview1 = preview1::linker(synchronous.engine())?;
@@ -70,7 +70,7 @@ impl Engines {
         linker.instantiate_pre(module)
     }
 
-    /// Links a loaded component to everything but an instance.
+    /// Links a loaded component, ready to instantiate.
     pub(crate) fn link(&self, component: &Component) -> wasmtime::Result<InstancePre<Guest>> {
         let (shared, declared) = (self.linker(Abi::of(component.engine()))?, component.component_type());
         let imports = || declared.imports(component.engine()).map(|(name, _)| name);
@@ -86,7 +86,7 @@ impl Engines {
         linker.instantiate_pre(component)
     }
 
-    /// Makes every guest that runs give way.
+    /// Makes every running guest yield.
     pub(crate) fn increment_epoch(&self) {
         let made = std::iter::once(&self.synchronous).chain(self.asynchronous.get());
         made.for_each(|linker| linker.engine().increment_epoch());
@@ -110,7 +110,7 @@ impl Engines {
 /// The linker behind `OFFERS`, with WASI 0.3 if the engine can run that.
 fn linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
     let mut linker = Linker::new(engine);
-    // Some functions are ours, in the place of wasmtime's.
+    // Some of wasmtime's functions are replaced with ours.
     linker.allow_shadowing(true);
     add_preview_2(&mut linker)?;
     if Abi::of(engine) == Abi::Async {
@@ -151,7 +151,7 @@ mod tests {
 
     use super::*;
 
-    /// An item of each interface that has more than types, in the order of [`OFFERS`].
+    /// One item of each interface that has more than types, in the order of [`OFFERS`].
     const ITEMS: &[&[&str]] = &[
         &[
             "get-environment",

@@ -42,7 +42,7 @@ impl RuntimeLog {
 }
 
 impl RateLimit {
-    /// Whether one more may be said, and if so, how many were left out since the last.
+    /// Returns `None` if the rate is exceeded, or else the number of messages suppressed since the last.
     fn take(&mut self, now: Instant) -> Option<u64> {
         let earned = now.duration_since(self.since).as_secs() / INTERVAL.as_secs();
         if earned > 0 {
@@ -72,7 +72,7 @@ mod tests {
         }
         assert_eq!((take(2), take(9)), (None, None));
         assert_eq!((take(10), take(11)), (Some(2), None));
-        // Quiet for long, it says as much again as in the beginning.
+        // After a long pause, a full burst is allowed again.
         assert_eq!(take(10_000), Some(1));
         assert_eq!((1..=BURST).filter(|_| take(10_001).is_some()).count(), BURST as usize - 1);
     }

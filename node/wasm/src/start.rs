@@ -23,25 +23,25 @@ use crate::wasi::files::OpenMounts;
 use crate::wasi::guest::Grants;
 use crate::{Runtime, StartError};
 
-/// What one component of a container has for itself.
+/// The settings of one component of a container.
 pub struct ComponentSpec {
-    /// What it runs.
+    /// The artifact to run.
     pub artifact: Arc<Artifact>,
     /// Its environment.
     pub env: Vec<(String, String)>,
-    /// The directories that it sees.
+    /// The directories that it can access.
     pub mounts: Vec<Mount>,
     /// Its configuration and stores.
     pub bindings: Bindings,
-    /// Carries its requests and sockets.
+    /// The outbound path of its requests and sockets.
     pub outbound: Arc<dyn Outbound>,
 }
 
-/// What the components of a container share, beside its spec.
+/// The state that the components of a container share, in addition to its spec.
 struct Shared {
     descriptors: Arc<Quota>,
     meter: Arc<Meter>,
-    /// Carries the connections to stores and databases.
+    /// The outbound path for connections to stores and databases.
     outbound: Arc<dyn Outbound>,
 }
 
@@ -144,7 +144,7 @@ impl Runtime {
 
     fn grants(&self, spec: &ContainerSpec, shared: &Shared, component: ComponentSpec) -> Grants {
         let ComponentSpec { artifact, env, mut mounts, bindings, outbound } = component;
-        // They stay as they are for the life of the container.
+        // The mounts do not change during the container's life.
         mounts.shrink_to_fit();
         let capabilities = artifact.imports_capabilities.then(|| {
             let pod = PodAccess::new(&spec.pod, &shared.outbound, &shared.descriptors, &spec.logs);

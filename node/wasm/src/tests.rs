@@ -37,7 +37,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::*;
 use crate::compile::{code, digest, precompile};
 
-/// Longer than anything takes; a test that waits so long has failed.
+/// The timeout for every wait in these tests.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// A runtime with a log and a network.
@@ -62,7 +62,7 @@ impl Node {
         let dir = tempfile::tempdir().unwrap();
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o700)).unwrap();
         let mut config = Config::new(dir.path().join("code"));
-        // Many engines live in the one process of the tests.
+        // Keep the pools small, since the test process has many engines.
         config.live_instances = 64;
         change(&mut config);
         let logs = Logs::new(dir.path().join("logs"));
@@ -79,7 +79,7 @@ impl Node {
         self.runtime.prepare(digest.as_str(), bytes).await.unwrap()
     }
 
-    /// A container of a guest, changed as the test wants it.
+    /// Starts a container of `guest`, with `change` applied to its spec.
     async fn start(&self, guest: &str, change: impl FnOnce(&mut ContainerSpec)) -> Container {
         self.start_artifact(guest, self.artifact(guest).await, change)
     }
@@ -138,7 +138,7 @@ impl Node {
         drop(tokio::time::timeout(DEADLINE, all).await.expect("they end").unwrap());
     }
 
-    /// All that the container wrote; waits for its end.
+    /// Waits for the container to exit and returns its whole log.
     async fn log(&self) -> String {
         let options = ReadOptions { follow: true, ..ReadOptions::default() };
         let stream = self.logs.read("ns", "pod", "c", options).unwrap().into_stream();
@@ -148,7 +148,7 @@ impl Node {
     }
 }
 
-/// A folder that a guest may read at `/data`.
+/// A read-only mount at `/data`.
 fn data(folder: &Path) -> Mount {
     Mount {
         host_path: folder.to_owned(),
@@ -184,11 +184,11 @@ fn wasm(guest: &str) -> Bytes {
     found.unwrap_or_else(|| panic!("no prebuilt guest {guest}")).into()
 }
 
-/// The network of the tests: a few names, each answered by a container or not at all.
+/// The test network: a few host names, each served by a container.
 #[derive(Default)]
 struct Network {
     hosts: Mutex<HashMap<String, Arc<dyn isopod_node_net::local::HttpHandler>>>,
-    /// Addresses that may be connected to, and where they lead.
+    /// The allowed destinations, each with its real address.
     connections: Mutex<HashMap<SocketAddr, SocketAddr>>,
 }
 
@@ -236,7 +236,7 @@ impl Outbound for Network {
     ) -> Result<SocketAddr, OutboundError> {
         assert!(from.addr == pod().addr && port > 0);
         let all = self.connections.lock().unwrap();
-        // A pod is there while any address leads to it.
+        // A pod exists while any address maps to it.
         let leads = last.filter(|last| all.values().any(|pod| pod == last)).or(all.get(&to).copied());
         leads.ok_or(OutboundError::Denied { host: to.to_string() })
     }
@@ -245,7 +245,7 @@ impl Outbound for Network {
         let addresses = vec!["127.43.0.9".parse().unwrap(), "127.43.0.10".parse().unwrap()];
         match name {
             "back.ns" => Box::pin(std::future::ready(Some(addresses))),
-            // Others have to be asked for this one.
+            // This one needs an asynchronous lookup.
             "far.example.com" => Box::pin(async {
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 Some(addresses)
@@ -255,7 +255,7 @@ impl Outbound for Network {
     }
 }
 
-/// Asks a container for a path.
+/// Sends a GET request to a container.
 async fn get(container: &Container, path: &str) -> Result<Response<Body>, CallError> {
     ask(container, request(path, empty_body())).await
 }
@@ -275,7 +275,7 @@ async fn text(response: Response<Body>) -> String {
     String::from_utf8(body.unwrap().to_bytes().to_vec()).unwrap()
 }
 
-/// The state a container ends in.
+/// Waits for a container to exit and returns its exit code, reason and message.
 async fn end(container: &Container) -> (i32, Reason, String) {
     let mut state = container.state();
     let exited = state.wait_for(|state| matches!(state, State::Exited { .. }));

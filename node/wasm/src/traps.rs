@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::failure::Failure;
 use crate::runtime_log::RuntimeLog;
 
-/// Counts failures. Those who watch see the latest, however many there are.
+/// Counts failures. Subscribers see the totals and the latest message.
 pub(crate) struct TrapLog {
     traps: watch::Sender<Traps>,
     log: RuntimeLog,
@@ -25,7 +25,7 @@ impl TrapLog {
         Self { traps: self.traps.clone(), log: RuntimeLog::new(logs) }
     }
 
-    /// Takes down that `what` (a request, a command) failed, unless it was ended from outside.
+    /// Records that `what` (a request or a command) trapped or ran out of memory. Other failures are ignored.
     pub(crate) fn record(&self, what: &dyn Display, failure: &Failure) {
         let (text, out_of_memory) = match failure {
             Failure::Trap(text) => (text, 0),

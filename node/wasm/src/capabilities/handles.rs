@@ -15,7 +15,7 @@ use wasmtime::{Result, StoreContextMut};
 
 use crate::wasi::guest::{Guest, HasGuest};
 
-/// How an `async` function reaches its guest.
+/// An `async` function's access to its guest.
 pub(super) type Access = Accessor<Guest, HasGuest>;
 
 /// The outer error traps; the inner one is the interface's own.
@@ -57,7 +57,7 @@ pub(super) fn push_opened<T: Send + 'static, E>(
     access.with(|mut guest| guest.get().push_opened(opened))
 }
 
-/// A clone of what a handle refers to, which can be kept across an `await`.
+/// Clones the target of a handle, so that it can be held across an `await`.
 pub(super) fn cloned<T: Clone + 'static>(access: &Access, handle: &Resource<T>) -> Result<T> {
     access.with(|mut guest| Ok(guest.get().table.get(handle)?.clone()))
 }

@@ -29,7 +29,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>, concurrent: bool) -> Res
     )
 }
 
-/// What a guest's handle refers to.
+/// The target of a guest's store handle.
 #[derive(Clone)]
 pub struct OpenStore {
     bucket: Bucket,
@@ -115,7 +115,7 @@ macro_rules! store_methods {
     };
 }
 
-/// What both drafts have alike. `$entry` converts a key and its value into an entry of the result of `get-many`.
+/// The methods that both drafts share. `$entry` converts a key and its value into an entry of the result of `get-many`.
 macro_rules! draft {
     ($draft:ident, $result:ty, $entry:expr) => {
         impl $draft::store::Host for Guest {

@@ -19,7 +19,7 @@ use wasmtime_wasi::async_trait;
 use crate::resources::descriptors::{Quota, Slot};
 use crate::runtime_log::RuntimeLog;
 
-/// What may be in flight in each direction between a backend's client and the proxy.
+/// Buffer size in each direction between a backend's client and the proxy.
 const PIPE_BYTES: usize = 64 << 10;
 /// How long the last bytes of a closed connection, such as a request to cancel a query, may take to reach the server.
 const LINGER: Duration = Duration::from_secs(2);
@@ -61,7 +61,7 @@ impl Pod for PodAccess {
                     let carried = carry(Stream::in_process(proxy, self.pod.traffic.clone()));
                     let closed = CancellationToken::new();
                     let connection = Connection { pipe: client, _closed: closed.clone().drop_guard() };
-                    // It ends with the connection, at the latest `LINGER` after it.
+                    // The task ends at most `LINGER` after the connection closes.
                     let _relay = tokio::spawn(relay(carried, closed, slot));
                     return Ok(Box::new(connection));
                 }

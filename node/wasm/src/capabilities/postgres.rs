@@ -25,7 +25,7 @@ wasmtime::component::bindgen!({
     },
 });
 
-/// What a guest's handle refers to.
+/// The target of a guest's connection handle.
 pub type Shared = Arc<Connection>;
 type Handle = Resource<Shared>;
 

@@ -17,7 +17,7 @@ wasmtime::component::bindgen!({
     with: { "fermyon:spin/redis.connection": Shared, "spin:redis/redis.connection": Shared },
 });
 
-/// What a guest's handle refers to.
+/// The target of a guest's connection handle.
 pub type Shared = Arc<Connection>;
 type Handle = Resource<Shared>;
 

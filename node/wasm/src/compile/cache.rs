@@ -24,7 +24,7 @@ pub(crate) struct CodeCache {
 }
 
 impl CodeCache {
-    /// Opens or creates the directory, and removes those of other engines: nothing will read them again.
+    /// Opens or creates the directory, and removes those of other engines, which will never be read again.
     pub(crate) fn open(cache_dir: &Path, engines: &Engines) -> io::Result<Self> {
         let name = directory_name((REVISION, engines.compatibility()));
         let directory = cache_dir.join(&name);
@@ -52,7 +52,7 @@ impl CodeCache {
         self.directory.join(function_cache::DIRECTORY)
     }
 
-    /// The code compiled earlier, if it is there and sound. What is not sound is removed. Blocks on the disk.
+    /// Loads cached code if it exists and is valid; invalid entries are removed. Does blocking disk I/O.
     pub(crate) fn load(&self, engines: &Engines, digest: &Digest) -> Option<Code> {
         let path = self.path(digest, "cwasm");
         let sum = fs::read_to_string(self.path(digest, "sum")).ok()?;
@@ -79,14 +79,14 @@ impl CodeCache {
         }
     }
 
-    /// Keeps compiled code. Blocks on the disk.
+    /// Stores compiled code. Does blocking disk I/O.
     pub(crate) fn store(&self, digest: &Digest, code: &[u8]) -> io::Result<()> {
-        // The checksum last: without it the code is not looked at.
+        // Write the checksum last: code without one is ignored.
         self.write(&self.path(digest, "cwasm"), code)?;
         self.write(&self.path(digest, "sum"), checksum(code).as_bytes())
     }
 
-    /// The digests that have code, each with its file. Blocks on the disk.
+    /// The digests that have cached code, with each file's metadata. Does blocking disk I/O.
     pub(crate) fn stored(&self) -> io::Result<Vec<(String, fs::Metadata)>> {
         let files = fs::read_dir(&self.directory)?.flatten().filter_map(|file| {
             Some((
@@ -97,7 +97,7 @@ impl CodeCache {
         Ok(files.collect())
     }
 
-    /// Deletes the code of the digests that are chosen. Returns how many bytes that gave. Blocks on the disk.
+    /// Deletes the code of the chosen digests and returns the bytes freed. Does blocking disk I/O.
     pub(crate) fn remove_where(&self, is_chosen: impl Fn(&str) -> bool) -> io::Result<u64> {
         let mut freed = 0;
         for file in fs::read_dir(&self.directory)? {
@@ -115,7 +115,7 @@ impl CodeCache {
         Ok(freed)
     }
 
-    /// Empties the function cache. Returns how many bytes that gave. Blocks on the disk.
+    /// Empties the function cache and returns the bytes freed. Does blocking disk I/O.
     pub(crate) fn clear_functions(&self) -> io::Result<u64> {
         function_cache::trim(&self.functions(), 0)
     }
@@ -130,7 +130,7 @@ impl CodeCache {
             .and_then(|mut file| file.write_all(bytes))
             .and_then(|()| fs::rename(&temporary, path));
         if written.is_err() {
-            // What is left of it only takes room, and the first error says more than a second.
+            // Best-effort cleanup; the first error is the more useful one.
             let _ = fs::remove_file(&temporary);
         }
         written
@@ -138,7 +138,7 @@ impl CodeCache {
 
     fn remove(&self, digest: &Digest) {
         for suffix in ["sum", "cwasm"] {
-            // It may be gone; and if it stays, its checksum is still wrong.
+            // The file may already be gone. If it remains, it is rejected again on the next load.
             let _ = fs::remove_file(self.path(digest, suffix));
         }
     }
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
     use crate::compile::precompile::precompile;
 
-    /// `(component)`, the smallest there is.
+    /// `(component)`, the smallest possible component.
     const EMPTY: &[u8] = b"\0asm\x0d\0\x01\0";
 
     fn engines() -> Engines {

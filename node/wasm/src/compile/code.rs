@@ -12,7 +12,7 @@ use wasmtime::component::Component;
 use crate::engine::{Abi, MEMORIES_MAX, TABLES};
 use crate::linker::Engines;
 
-/// What the compiler found out about a binary.
+/// The properties of a binary that the compiler detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trailer {
     pub(crate) form: Form,
@@ -44,7 +44,7 @@ pub(crate) struct Code {
     pub(crate) has_gc_heap: bool,
 }
 
-/// The two forms of it.
+/// A component or a core module.
 pub(crate) enum Binary {
     Component(Component),
     Module(Module),

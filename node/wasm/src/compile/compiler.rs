@@ -18,24 +18,25 @@ use crate::compile::precompile::{Rejection, compile_artifact};
 
 /// Stack of a compiling thread: the compiler recurses on nested blocks.
 const STACK_BYTES: usize = 16 << 20;
-/// The most threads of one compilation. Each takes a part of its memory limit.
+/// Maximum number of threads for one compilation. Each uses part of its memory limit.
 const THREADS_MAX: usize = 8;
 /// The variables by which the node configures the subprocess.
 const THREADS_VARIABLE: &str = "ISOPOD_COMPILER_THREADS";
 const FUNCTIONS_VARIABLE: &str = "ISOPOD_COMPILER_FUNCTION_CACHE";
-/// Compiling gives way to serving, but not to all else that a machine may do: a first pod waits for it.
+/// Compiling has a lower priority than serving, but not the lowest, because pods wait for it.
 const NICENESS: i32 = 5;
 
-/// A program that does what [`work`] does.
+/// A program that runs [`work`].
 #[derive(Clone, Debug)]
 pub struct Compiler {
-    /// Its file.
+    /// The path of the executable.
     pub program: PathBuf,
-    /// The argument that makes it do so. The next one is `memory`.
+    /// The argument that selects this mode. It is followed by `memory`.
     pub verb: &'static str,
-    /// Bytes of memory it may take.
+    /// The memory limit in bytes.
     pub memory: u64,
-    /// Its environment: what keeps its allocator from reserving more than it uses, which would count.
+    /// Its environment: settings that stop the allocator from reserving unused memory, which would count against the
+    /// limit.
     pub environment: &'static [(&'static str, &'static str)],
 }
 
@@ -136,15 +137,15 @@ pub(crate) fn compile_in_process(
     Ok(pool.build().map_err(failed)?.install(|| compile_artifact(binary, functions)))
 }
 
-/// What a process does that compiles: it reads an artifact from its standard input, and writes native code to its standard
-/// output. It takes `memory` bytes at most, and fails if that is too little. Its errors are for whoever started it.
+/// The compiler process's main function: reads an artifact from standard input and writes native code to standard
+/// output. Fails if it needs more than `memory` bytes. Errors are meant for the parent process.
 pub fn work(memory: u64) -> io::Result<()> {
-    // Whoever started it keeps its time, and may be killed.
+    // The parent enforces the timeout, so do not outlive it.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // It would inherit the node's protection from the OOM killer. Raising the score needs no privilege, only a writable /proc.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     bound(Resource::Data, memory)?;
-    // Whoever started it learns that it failed by its status; nobody wants its memory.
+    // No core dumps: the exit status is enough for the parent.
     bound(Resource::Core, 0)?;
     let threads =
         std::env::var(THREADS_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or_else(threads);
@@ -160,7 +161,7 @@ pub fn work(memory: u64) -> io::Result<()> {
     }
 }
 
-/// Lowers the priority of this thread. Without the right to it compiling only competes a little more.
+/// Lowers this thread's priority. If that is not permitted, compiling only competes more with other work.
 fn lower_priority() {
     let _ = setpriority_process(None, NICENESS);
 }

@@ -1,8 +1,8 @@
 //! Wraps a core module that uses component interfaces, as wit-bindgen builds for `wasm32-wasip1`, into a component.
-//! Plain preview-1 modules do not come here: they run on [`crate::wasi::preview1`].
+//! Plain preview-1 modules are not wrapped: they run on [`crate::wasi::preview1`].
 //!
-//! The adapter that does it knows only success and failure when a program exits, so a module's `proc_exit` is first
-//! led past it, to the function of the same shape that takes the code.
+//! The preview-1 adapter reduces exit codes to success or failure, so a module's `proc_exit` import is first redirected
+//! to `exit-with-code`, which has the same signature.
 
 use std::borrow::Cow;
 
@@ -40,7 +40,7 @@ pub(crate) fn componentize(module: &[u8], outline: &Outline) -> Result<Vec<u8>, 
 const PROC_EXIT: &str = "proc_exit";
 const EXIT_WITH_CODE: &str = "exit-with-code";
 
-/// The module with `proc_exit` imported from the component interface, and a note of that interface's type.
+/// The module with `proc_exit` imported from the component interface, and that interface's type embedded.
 fn with_exit_codes(module: &[u8]) -> Result<Vec<u8>, String> {
     let interface = format!("wasi:cli/exit@{WASI_VERSION}");
     let mut bytes = redirect_exit(module, &interface)?;
@@ -66,8 +66,8 @@ fn with_exit_codes(module: &[u8]) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Copies a module, but for the one import. All else stays as it is, byte by byte: what a module says of its source
-/// lines counts from the beginning of its code.
+/// Copies a module, changing only the `proc_exit` import. Other sections are copied byte for byte, because debug info
+/// uses offsets into the code section.
 fn redirect_exit(module: &[u8], interface: &str) -> Result<Vec<u8>, String> {
     let mut copy = wasm_encoder::Module::new();
     for payload in Parser::new(0).parse_all(module) {

@@ -2,7 +2,7 @@
 
 use sha2::{Digest as _, Sha256};
 
-/// `sha256:` and 64 lower-case hexadecimal digits. Safe as a file name by that.
+/// `sha256:` and 64 lower-case hexadecimal digits, which makes it safe as a file name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Digest(String);
 

@@ -4,14 +4,14 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-/// Bounds in seconds, from a small component to the time after which a compiler is ended.
+/// Bucket bounds in seconds, from a small component up to the compiler's time limit.
 const COMPILING: [f64; 11] = [0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 120.0];
 
-/// An artifact that is still in memory is counted nowhere.
+/// An artifact that is still in memory counts as neither a hit nor a miss.
 pub(crate) struct CompileMetrics {
     pub(crate) hits: Counter,
     pub(crate) misses: Counter,
-    /// Seconds, also of those that failed, without the wait for a compiler.
+    /// Compile time in seconds, including failures and excluding time in the queue.
     pub(crate) compiling: Histogram,
 }
 

@@ -13,10 +13,10 @@ use wasmtime::error::Context as _;
 
 use crate::engine::MEMORIES_MAX;
 
-/// Parts of any kind at most. Toolchains write one without functions for each exported interface.
+/// Maximum number of parts of any kind. Toolchains emit one without functions for each exported interface.
 const PARTS_MAX: u32 = 1024;
 
-/// What one instance of a module or a component comes to, with all that it instantiates.
+/// The totals for one instance of a module or component, including everything that it instantiates.
 #[derive(Clone, Copy, Default)]
 struct Sum {
     inner_parts: u32,
@@ -30,7 +30,7 @@ struct Scope {
     is_module: bool,
     has_functions: bool,
     sum: Sum,
-    /// By their indices. `None`: it comes from elsewhere.
+    /// By index. `None` if the definition is external.
     modules: Vec<Option<Sum>>,
     components: Vec<Option<Sum>>,
 }
@@ -56,7 +56,7 @@ impl Scope {
         sum.memories = sum.memories.saturating_add(more.memories);
     }
 
-    /// Takes in one of its sections. `outer` are the components around it, the nearest last.
+    /// Processes one section. `outer` holds the enclosing components, innermost last.
     fn read(&mut self, section: Payload<'_>, outer: &[Self]) -> wasmtime::Result<()> {
         use ComponentExternalKind::{Component, Module};
         match section {
@@ -121,7 +121,7 @@ impl Scope {
     }
 }
 
-/// The outermost scope of a component, read to its end.
+/// Parses a component and returns its outermost scope.
 fn census(component: &[u8]) -> wasmtime::Result<Scope> {
     let mut scopes = Vec::new();
     for payload in Parser::new(0).parse_all(component) {
@@ -145,7 +145,8 @@ fn census(component: &[u8]) -> wasmtime::Result<Scope> {
     wasmtime::bail!("unexpected end of the component")
 }
 
-/// The component with a memory for each part that has functions; `None` if it weighs enough. Fails if the parts are too many.
+/// Pads the component to one memory for each part with functions; `None` if it has enough. Fails if there are too many
+/// parts.
 pub(crate) fn with_padding(component: &[u8]) -> wasmtime::Result<Option<Vec<u8>>> {
     let Scope { sum: Sum { inner_parts, parts_with_functions, memories }, modules, .. } = census(component)?;
     if inner_parts > PARTS_MAX {

@@ -21,9 +21,10 @@ use crate::engine::{Abi, FEATURES, TABLE_ELEMENTS, config};
 use crate::failure::first_lines;
 use crate::wasi::preview1;
 
-/// Passive element segments of a binary, and their items, at most. The engine copies them for each instance, uncounted.
+/// Limit on a binary's passive element segments plus their items. The engine copies them for each instance, outside the
+/// memory limit.
 const PASSIVE_ELEMENTS: u64 = 1024;
-/// Names in a [`Rejection`] at most, and bytes in each of its strings. The binary controls both.
+/// Limits on the number of names in a [`Rejection`] and on the bytes in each string, since the binary controls both.
 const REPORTED_NAMES: usize = 1000;
 const REPORTED_BYTES: usize = 1000;
 
@@ -34,7 +35,7 @@ pub(crate) enum Rejection {
     NotWasm,
     Invalid(String),
     Spin1,
-    /// What it exports instead.
+    /// The names that it exports.
     NoEntryPoint(Vec<String>),
     OutOfMemory,
 }
@@ -123,7 +124,7 @@ fn precompile_with(binary: &[u8], functions: Option<&Path>) -> wasmtime::Result<
     Ok(code)
 }
 
-/// Validates a binary and finds out which of the costly features it cannot do without.
+/// Validates a binary and detects which of the expensive features it needs.
 fn validate(binary: &[u8], outline: &Outline) -> wasmtime::Result<Trailer> {
     const HEAP: WasmFeatures = WasmFeatures::GC_TYPES.union(WasmFeatures::EXCEPTIONS);
     let without = |features| Validator::new_with_features(FEATURES - features).validate_all(binary).map(drop);

@@ -9,31 +9,31 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::resources::pool::Permits;
 
-/// Requests one container works on at once.
+/// Maximum concurrent requests of one container.
 pub(super) const CONCURRENT: usize = 512;
-/// How many of them may be one caller's. The others are let in however many that one sends.
+/// Maximum concurrent requests of one caller, which leaves capacity for the others.
 const OF_ONE_CALLER: usize = 448;
-/// When so many callers are known, those that ask for nothing now are forgotten.
+/// Idle callers are dropped from the map once it has this many entries.
 const CALLERS: usize = 64;
 
-/// The way in to one container.
+/// The concurrency limiter of one container.
 pub(super) struct Admission {
     all: Permits,
-    /// Places that one caller may have.
+    /// The number of permits for each caller.
     of_one_caller: usize,
     callers: Mutex<HashMap<IpAddr, Arc<Permits>>>,
 }
 
-/// A request's place, until it is dropped.
+/// A request's permit, released on drop.
 pub(super) struct Permit {
     _of_all: OwnedSemaphorePermit,
     _of_caller: OwnedSemaphorePermit,
-    /// Keeps the caller known.
+    /// Keeps the caller's entry in the map.
     _caller: Arc<Permits>,
 }
 
 impl Admission {
-    /// For a component of which an instance takes the room of `weight` usual ones, and which gets no more of it for that.
+    /// Divides the limits by `weight`, the number of pool slots that one instance takes.
     pub(super) fn new(weight: usize) -> Self {
         Self {
             all: Permits::new(CONCURRENT / weight),
@@ -42,14 +42,14 @@ impl Admission {
         }
     }
 
-    /// Waits for room, but not long, and not behind many. `None`: there is none, or nobody is let in any more.
+    /// Waits for a permit, with a timeout and a bounded queue. `None` if none is available or admission is closed.
     pub(super) async fn enter(&self, caller: Caller) -> Option<Permit> {
         let caller = self.permits_of(caller.addr);
         let of_caller = caller.take(1).await?;
         Some(Permit { _of_all: self.all.take(1).await?, _of_caller: of_caller, _caller: caller })
     }
 
-    /// Lets nobody in from now on.
+    /// Refuses all further requests.
     pub(super) fn close(&self) {
         self.all.free.close();
         self.callers().values().for_each(|places| places.free.close());

@@ -19,7 +19,7 @@ use crate::failure::Failure;
 /// Frames that may be waiting when a body is dropped. A guest cannot write more ahead of its reader.
 const BUFFERED_FRAMES: usize = 8;
 
-/// Reads a guest's body, and knows whether the response is complete. A server need not read a body to its end for that.
+/// Reads a guest's body and tracks whether the response is complete, since a server need not read a body to its end.
 pub(super) struct Reader {
     body: WasiBody,
     /// The bytes that the client still expects, if that is known.
@@ -62,10 +62,10 @@ impl Reader {
     }
 }
 
-/// A body that is still being written: its guest runs whenever more is asked for.
+/// A body that is still being written. Polling it runs its guest.
 pub(super) struct GuestBody {
     body: Reader,
-    /// Gone once it has ended.
+    /// `None` once the guest has finished.
     guest: Option<(Running, RequestLine)>,
     failed: bool,
 }
@@ -94,13 +94,13 @@ impl HttpBody for GuestBody {
         {
             self.failed = ended.is_err();
             self.guest = None;
-            // A body that it only passed on would flow for ever without it.
+            // A body that the guest only forwards would otherwise stream forever.
             if matches!(ended, Err(Failure::Cancelled)) {
                 return Poll::Ready(Some(Err(Box::new(Broken))));
             }
         }
         match std::task::ready!(self.body.poll_frame(cx)) {
-            // A guest that fails lets go of its body, which then looks whole.
+            // A failed guest drops its body, which then looks complete.
             None if self.failed => Poll::Ready(Some(Err(Box::new(Broken)))),
             None => Poll::Ready(None),
             Some(frame) => Poll::Ready(Some(frame.map_err(Into::into))),
@@ -116,7 +116,7 @@ impl Drop for GuestBody {
     }
 }
 
-/// A body written by an instance that others use as well, and that runs by itself.
+/// A body written by a reused instance, which runs in its own task.
 pub(super) struct SharedBody {
     body: Reader,
     pending: PendingResponse,
@@ -154,15 +154,15 @@ impl HttpBody for SharedBody {
     }
 }
 
-/// The body of a guest that has ended: all of it is here, so its length is known.
+/// Collects the body of a finished guest. It is fully buffered, so its length is known.
 pub(super) async fn whole(mut body: WasiBody) -> Body {
     let mut frames = VecDeque::new();
     loop {
-        // All is here already, so a task that has done much without a pause must not be told to wait.
+        // Everything is buffered, so Tokio's cooperative budget must not make this return `Pending`.
         match tokio::task::unconstrained(body.frame()).now_or_never() {
             Some(Some(Ok(frame))) => frames.push_back(frame),
             Some(None) => break,
-            // The guest gave its body up, or wrote less than it said.
+            // The guest abandoned its body, or wrote less than the declared length.
             Some(Some(Err(error))) => return Rest { frames, error: Some(error.into()) }.boxed_unsync(),
             None => return Rest { frames, error: Some(Box::new(Broken)) }.boxed_unsync(),
         }
@@ -177,7 +177,7 @@ pub(super) async fn whole(mut body: WasiBody) -> Body {
     }
 }
 
-/// Frames that wait to be sent, and how they end.
+/// Buffered frames, and the error that follows them, if any.
 struct Rest {
     frames: VecDeque<Frame<Bytes>>,
     error: Option<BoxError>,
@@ -202,7 +202,7 @@ impl HttpBody for Rest {
     }
 
     fn size_hint(&self) -> SizeHint {
-        // Bytes are exact only if nothing else comes: trailers need chunks, and a failure must not look complete.
+        // The size is exact only with data alone: trailers need chunked encoding, and a failure must not look complete.
         let mut bytes = 0;
         for frame in &self.frames {
             match frame.data_ref() {

@@ -19,10 +19,10 @@ use wasmtime_wasi_http::{WasiBody, WasiHttpView as _, p3};
 use super::IncomingError;
 use crate::wasi::guest::Guest;
 
-/// Where a response arrives.
+/// The channel for a guest's response.
 pub(super) type ResponseSender = oneshot::Sender<Result<Response<WasiBody>, ErrorCode>>;
 
-/// A component that answers requests, linked to everything but an instance.
+/// An HTTP component, linked and ready to instantiate.
 #[derive(Clone)]
 pub(crate) enum Linked {
     /// It exports `wasi:http/incoming-handler@0.2`.
@@ -39,7 +39,7 @@ impl Linked {
         }
     }
 
-    /// Has a fresh instance answer one request, and do what it still wants to do afterwards.
+    /// Handles one request with a fresh instance, including the work that the guest does after responding.
     pub(super) async fn answer_once(
         &self,
         store: &mut Store<Guest>,
@@ -57,7 +57,8 @@ impl Linked {
                 let work = store.run_concurrent(async |guests| {
                     let (is_read, gone) = oneshot::channel::<()>();
                     answer_beside_others(&service, guests, request, sender, is_read).await?;
-                    // Streams and trailers that the guest only passes on flow through its store, though it has nothing to do.
+                    // Streams and trailers that the guest only forwards need its store to run, even if the guest is
+                    // idle.
                     let _ = gone.await;
                     poll_fn(|cx| guests.poll_no_interesting_tasks(cx)).await;
                     Ok(())
@@ -68,8 +69,8 @@ impl Linked {
     }
 }
 
-/// Has an instance of WASI 0.2 answer a request. It is done with it on return. False if it set no response: the instance may
-/// still hold `sender` then, and must be dropped.
+/// Handles a request with a WASI 0.2 instance, which is done with it on return. Returns false if it set no response;
+/// the instance may then still hold `sender`, and must be dropped.
 pub(super) async fn answer_alone(
     proxy: &Proxy,
     store: &mut Store<Guest>,
@@ -84,14 +85,15 @@ pub(super) async fn answer_alone(
     let flag = has_responded.clone();
     let out = http.new_response_outparam_from_callback(move |response| {
         flag.store(true, Ordering::Relaxed);
-        // The caller may have gone.
+        // The caller may have dropped the receiver.
         let _ = sender.send(response);
     })?;
     proxy.wasi_http_incoming_handler().call_handle(store, request, out).await?;
     Ok(has_responded.load(Ordering::Relaxed))
 }
 
-/// Has an instance of WASI 0.3 answer a request. On return it may still be writing the body, which keeps `kept` until it is dropped.
+/// Handles a request with a WASI 0.3 instance. On return it may still be writing the body, which holds `kept` until it
+/// is dropped.
 pub(super) async fn answer_beside_others(
     service: &Service,
     guests: &Accessor<Guest>,
@@ -116,7 +118,7 @@ pub(super) async fn answer_beside_others(
         }
         Err(code) => Err(ErrorCode::InternalError(Some(format!("{code:?}")))),
     };
-    // Whoever asked may have gone.
+    // The caller may have dropped the receiver.
     let _ = sender.send(response);
     Ok(())
 }
@@ -132,13 +134,14 @@ fn incoming(body: Body) -> WasiBody {
     body.map_err(|error| IncomingError(error).into()).boxed_unsync()
 }
 
-/// With 0.3 a guest learns authority and scheme from the target alone, which over HTTP/1.1 is only a path.
+/// Makes the URI absolute. A 0.3 guest gets authority and scheme only from the target, which in HTTP/1.1 is only a
+/// path.
 fn with_whole_uri(mut request: Request<Body>) -> Request<Body> {
     if request.uri().authority().is_none()
         && let Some(host) = request.headers().get(header::HOST).and_then(|host| host.to_str().ok())
     {
         let path = request.uri().path_and_query().map_or("/", uri::PathAndQuery::as_str);
-        // It is a host: requests with another one were answered before.
+        // The host is valid: requests with an invalid one were rejected earlier.
         if let Ok(whole) = Uri::builder().scheme("http").authority(host).path_and_query(path).build() {
             *request.uri_mut() = whole;
         }

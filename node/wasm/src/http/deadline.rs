@@ -1,7 +1,8 @@
-//! Request deadlines, and how long a guest may go on after its response.
+//! Request deadlines, and how long a guest may continue after its response.
 //!
-//! A container's request timeout covers the whole request, including the response body. Without one, only the wait for the response
-//! head is limited, and each piece of the request body restarts that wait. So by default no upload or stream is cut off.
+//! A container's request timeout covers the whole request, including the response body. Without one, only the wait for
+//! the response head is limited, and each chunk of the request body restarts that wait. So by default no upload or
+//! stream is cut off.
 
 use std::fmt::Display;
 use std::pin::Pin;
@@ -23,7 +24,7 @@ use crate::wasi::guest::Grants;
 /// The wait for the response head in a container without a request timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How a response ended, which decides how long its guest may go on.
+/// How a response ended, which decides how long its guest may continue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResponseEnd {
     /// The guest wrote all of it, and may do other work now, as with JavaScript's `waitUntil`.

@@ -21,7 +21,7 @@ use crate::resources::pool::Lease;
 use crate::scheduling::GuestTask;
 use crate::wasi::guest::Guest;
 
-/// Runs the guest until it has a response, or has ended without.
+/// Runs the guest until it responds, or finishes without a response.
 pub(super) async fn respond(
     mut guest: Running,
     line: &RequestLine,
@@ -29,7 +29,7 @@ pub(super) async fn respond(
 ) -> Result<Response<Body>, CallError> {
     let mut has_ended = false;
     let response = std::future::poll_fn(|cx| {
-        // This takes the waker back. A task that wakes itself, as by its guest's response, has tokio wake another thread.
+        // This unregisters the waker. If the guest's response woke its own task, Tokio would wake another thread.
         let early = (&mut receiver).now_or_never();
         if !has_ended {
             match Pin::new(&mut guest).poll(cx) {
@@ -66,14 +66,14 @@ pub(super) async fn respond(
     Ok(Response::from_parts(parts, body))
 }
 
-/// A guest that runs when polled. Dropped before its end it is given up, unless [`Running::finish`]ed.
+/// A guest that runs when polled. Dropping it cancels the guest; [`Running::finish`] lets it complete.
 pub(super) struct Running {
     pub(super) container: Arc<HttpContainer>,
     pub(super) work: GuestTask<Result<(), (Failure, Resources)>>,
 }
 
-/// What a guest holds. Dropping its store ends the response body as if it were complete, so a guest that has failed returns this
-/// with its failure.
+/// The resources that a guest holds. Dropping the store ends the response body as if it were complete, so a failed
+/// guest returns these with its failure.
 pub(super) struct Resources {
     pub(super) _store: Store<Guest>,
     pub(super) _instance: Lease,
@@ -81,12 +81,12 @@ pub(super) struct Resources {
 }
 
 impl Running {
-    /// Lets the guest end by itself, in a task of the container.
+    /// Lets the guest finish in a task of the container.
     pub(super) fn finish(self, line: RequestLine, end: ResponseEnd) {
         let container = self.container.clone();
         container.host.handle.spawn(container.guests.track_future(async move {
             let grants = self.container.grants.clone();
-            // A failure has been recorded, and nobody else waits for it.
+            // A failure is already recorded, so the result is not needed.
             if tokio::time::timeout(end.grace(), self).await.is_err() {
                 end.log_stop(&grants, &line);
             }

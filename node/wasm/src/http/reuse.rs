@@ -19,16 +19,17 @@ use crate::failure::Failure;
 /// The instances of one container.
 pub(super) struct Pool {
     pub(super) reuse: Reuse,
-    /// Told when an instance has room again.
+    /// Notified when an instance can accept another request.
     pub(super) freed: Notify,
-    /// Instances at most: one may go on when its response has been taken, and another request is let in.
+    /// Maximum number of instances. Admission does not bound it, because an instance may keep running after its
+    /// response was read.
     most: usize,
     instances: Mutex<Instances>,
 }
 
 #[derive(Default)]
 struct Instances {
-    /// The last of them was the last to be used, and is asked first.
+    /// Searched from the end, so the newest instance is tried first.
     all: Vec<Instance>,
     next_id: u64,
     closed: bool,
@@ -36,43 +37,44 @@ struct Instances {
 
 struct Instance {
     id: u64,
-    /// None once it takes no more requests.
+    /// `None` once it accepts no more requests.
     jobs: Option<mpsc::Sender<Job>>,
     working_on: u32,
     left: u32,
     next_request: u64,
-    /// When guests must be done whose requests were given up.
+    /// The deadlines of abandoned requests, by request number.
     given_up: Vec<(u64, Stop)>,
-    /// When a retired instance must be empty.
+    /// The deadline for a retired instance to finish.
     retired: Option<Stop>,
     deadline: watch::Sender<Option<Stop>>,
     ended: watch::Receiver<Option<Failure>>,
 }
 
-/// When an instance must have ended, and the response that sets this time. `None`: a request was given up before its response.
+/// An instance's deadline, and the end of the response that set it. `None` if a request was abandoned before its
+/// response.
 pub(super) type Stop = (Instant, Option<ResponseEnd>);
 
-/// A request on its way to a worker.
+/// A request that is sent to a worker.
 pub(super) struct Job {
     pub(super) request: Request<Body>,
     pub(super) sender: ResponseSender,
     /// Held until the guest is done with the request.
     pub(super) assignment: Assignment,
-    /// Ends when nobody takes the response any more.
+    /// Resolves when the caller drops the response.
     pub(super) gone: oneshot::Receiver<()>,
 }
 
-/// A request that no instance took.
+/// A request that no instance accepted.
 pub(super) type Unassigned = Box<(Request<Body>, ResponseSender)>;
 
-/// A request with a place, to be sent once the lock is free: dropping an assignment takes that lock.
+/// An assigned request, to be sent after the lock is released, because dropping an assignment takes that lock.
 struct Dispatch {
     jobs: mpsc::Sender<Job>,
     job: Job,
     pending: PendingResponse,
 }
 
-/// One request's place in an instance, as the worker holds it.
+/// The worker's side of a request's assignment to an instance.
 pub(super) struct Assignment {
     pool: Arc<Pool>,
     instance: u64,
@@ -81,7 +83,7 @@ pub(super) struct Assignment {
     over: Option<oneshot::Sender<Request<Body>>>,
 }
 
-/// One request's place in an instance, as whoever asked holds it, until the response has been taken.
+/// The caller's side of a request's assignment, held until the response has been read.
 pub(super) struct PendingResponse {
     pool: Arc<Pool>,
     instance: u64,
@@ -94,17 +96,17 @@ pub(super) struct PendingResponse {
     _gone: oneshot::Sender<()>,
 }
 
-/// How a request ended that got no response.
+/// Why a request got no response.
 pub(super) enum End {
-    /// The instance failed before it came to it.
+    /// The instance failed before it started the request.
     NotStarted(Box<Request<Body>>),
-    /// Its guest is done, and gave none.
+    /// The guest finished without responding.
     NoResponse,
     /// The instance failed.
     Failed(Failure),
 }
 
-/// What the worker of a new instance works by.
+/// The channels of a new instance's worker.
 pub(super) struct WorkerChannels {
     pub(super) id: u64,
     pub(super) jobs: mpsc::Receiver<Job>,
@@ -121,7 +123,7 @@ impl Pool {
         self.instances.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives a request to an instance that has room for it, or gives it back.
+    /// Assigns a request to an instance with spare capacity, or returns it.
     pub(super) fn give(
         self: &Arc<Self>,
         request: Request<Body>,
@@ -142,18 +144,18 @@ impl Pool {
         Ok(given.send())
     }
 
-    /// Whether there may be no other instance until one has gone, of which `freed` tells.
+    /// Whether the instance limit is reached. `freed` is notified when an instance ends.
     pub(super) fn is_full(&self) -> bool {
         let instances = self.instances();
         !instances.closed && instances.all.len() >= self.most
     }
 
-    /// Whether there are to be no more instances at all.
+    /// Whether the pool is closed to new instances.
     pub(super) fn is_closed(&self) -> bool {
         self.instances().closed
     }
 
-    /// Gives a request to a new instance, or back if there are to be no more.
+    /// Assigns a request to a new instance, or returns it if the pool is closed or full.
     pub(super) fn add(
         self: &Arc<Self>,
         request: Request<Body>,
@@ -185,7 +187,7 @@ impl Pool {
         Ok((given.send(), WorkerChannels { id, jobs, deadline, ended }))
     }
 
-    /// Ends an instance that has been idle for long, unless a request is on its way to it.
+    /// Retires an idle instance and returns true, unless a request has just been assigned to it.
     pub(super) fn leave(&self, id: u64) -> bool {
         let mut instances = self.instances();
         let Some(instance) = instances.find(id) else { return true };
@@ -196,12 +198,13 @@ impl Pool {
         true
     }
 
-    /// Ends when nobody has asked an instance for `time`. A guest that computes without a pause keeps it from leaving.
+    /// Resolves when an instance has had no caller for `time`. This catches a guest that computes continuously and so
+    /// never reaches its idle timeout.
     pub(super) async fn abandoned(&self, id: u64, ended: &watch::Sender<Option<Failure>>, time: Duration) {
         let mut before = None;
         loop {
             tokio::time::sleep(time).await;
-            // The instance listens for the end, and so does whoever asks.
+            // The pool's entry holds one receiver, and each caller holds another.
             let turns = self.instances().find(id).map(|instance| instance.next_request);
             let now = turns.filter(|_| ended.receiver_count() == 1);
             if now.is_some() && now == before {
@@ -211,20 +214,20 @@ impl Pool {
         }
     }
 
-    /// Gives no more requests to this instance.
+    /// Stops assigning requests to this instance.
     pub(super) fn retire(&self, id: u64) {
         if let Some(instance) = self.instances().find(id) {
             instance.retire();
         }
     }
 
-    /// Forgets an instance whose worker has ended.
+    /// Removes an instance whose worker has exited.
     pub(super) fn remove(&self, id: u64) {
         self.instances().all.retain(|instance| instance.id != id);
         self.freed.notify_one();
     }
 
-    /// Lets the instances end once they have answered what they were asked.
+    /// Retires all instances; they exit after their assigned requests.
     pub(super) fn close(&self) {
         let mut instances = self.instances();
         instances.closed = true;
@@ -239,7 +242,7 @@ impl Instances {
 }
 
 impl Instance {
-    /// Counts a request in. None if it takes no more.
+    /// Assigns a request to this instance, or returns it if the instance is retired.
     fn take(
         &mut self,
         pool: &Arc<Pool>,
@@ -283,7 +286,7 @@ impl Instance {
         self.settle();
     }
 
-    /// Sets when the worker must have ended, by what is known now.
+    /// Recomputes the worker's deadline.
     fn settle(&mut self) {
         if self.jobs.is_none() && self.working_on == 0 && self.retired.is_none() {
             self.retired = Some((Instant::now() + FINISH_TIME, Some(ResponseEnd::Complete)));
@@ -295,25 +298,25 @@ impl Instance {
 
 impl Dispatch {
     fn send(self) -> PendingResponse {
-        // There is room for as many as it works on at a time. A worker that has just failed drops it with the sender of
-        // the response, which is how its failure is heard of.
+        // The channel's capacity equals the instance's concurrency. If the worker has just failed, the job is dropped
+        // with its response sender, which notifies the caller.
         let _ = self.jobs.try_send(self.job);
         self.pending
     }
 }
 
 impl Job {
-    /// For another instance: this one has not come to it, and will not.
+    /// Returns an unstarted request, so that it can be assigned to another instance.
     pub(super) fn give_back(mut self) {
         if let Some(over) = self.assignment.over.take() {
-            // Whoever asked may have gone.
+            // The caller may have dropped the receiver.
             let _ = over.send(self.request);
         }
     }
 }
 
 impl Assignment {
-    /// The response is on its way, and its length may be known.
+    /// Records that the guest's call has returned, so the response's length may be known.
     pub(super) fn answered(&self) {
         self.answered.store(true, Ordering::Release);
     }
@@ -342,19 +345,19 @@ impl PendingResponse {
         self.answered.load(Ordering::Acquire)
     }
 
-    /// Whether the instance failed while it worked on the request.
+    /// Whether the instance failed during the request.
     pub(super) fn has_failed(&self) -> bool {
         self.ended.borrow().is_some()
     }
 
-    /// Whether the instance was ended from outside.
+    /// Whether the instance was cancelled.
     pub(super) fn was_cancelled(&self) -> bool {
         matches!(*self.ended.borrow(), Some(Failure::Cancelled))
     }
 
     /// Why there is no response.
     pub(super) async fn end(&mut self) -> End {
-        // However the call ends, its assignment goes with it.
+        // The assignment is dropped however the call ends, so this always resolves.
         if let Ok(request) = (&mut self.over).await {
             return End::NotStarted(Box::new(request));
         }
@@ -363,7 +366,7 @@ impl PendingResponse {
         }
         match self.ended.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(failure)) => End::Failed(failure.clone()),
-            // Its task is gone.
+            // The worker task was dropped.
             _ => End::Failed(Failure::Cancelled),
         }
     }

@@ -21,7 +21,7 @@ use crate::resources::pool::Lease;
 use crate::scheduling::RequestCounter;
 use crate::wasi::guest::Guest;
 
-/// Runs an instance until it has answered all that it may, was idle for long, or failed.
+/// Runs an instance until it reaches its request limit or idle timeout, or fails.
 pub(super) async fn run(
     container: Arc<HttpContainer>,
     pool: Arc<Pool>,
@@ -54,7 +54,7 @@ pub(super) async fn run(
     pool.retire(id);
     if let Some(failure) = failure {
         container.count(&"an instance", &failure);
-        // Before the store goes, and with it the bodies, which would look whole.
+        // Before the store is dropped, which would make the bodies look complete.
         ended.send_replace(Some(failure));
     }
     drop(store);
@@ -107,7 +107,7 @@ impl Worker<'_> {
         }
     }
 
-    /// A guest of WASI 0.2 waits inside its call, so no other can begin meanwhile.
+    /// A WASI 0.2 guest blocks inside its call, so it handles one request at a time.
     async fn one_by_one(
         &self,
         proxy: &Proxy,
@@ -158,8 +158,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// The next job of an instance that has none. `None`: there are no more, it has been idle for as long as it may, or
-    /// another wants its place. Cancel-safe.
+    /// Waits for an idle instance's next job. `None` if there are no more, the idle timeout has passed, or its slot is
+    /// needed. Cancel-safe.
     async fn next(&self, jobs: &mut mpsc::Receiver<Job>) -> Option<Job> {
         loop {
             tokio::select! {
@@ -174,7 +174,7 @@ impl Worker<'_> {
         }
     }
 
-    /// An instance that was refused memory, or soon will be, gets no more requests.
+    /// Retires an instance that was denied memory, or soon will be.
     fn retire_if_starved(&self, guest: &Guest) {
         if guest.memory.refused() || guest.memory.should_retire() {
             self.pool.retire(self.id);
@@ -186,7 +186,7 @@ async fn call(service: &Service, guests: &Accessor<Guest>, job: Job) -> wasmtime
     let Job { request, sender, assignment, gone } = job;
     answer_beside_others(service, guests, request, sender, ()).await?;
     assignment.answered();
-    // It may still be writing the body, and works on the request until that has been taken.
+    // The guest may still be writing the body, so the request counts until the caller drops the response.
     let _ = gone.await;
     Ok(())
 }

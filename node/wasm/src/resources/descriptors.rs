@@ -10,20 +10,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::resources::pool::{Lease, ResourcePool, Share};
 use crate::runtime_log::RuntimeLog;
 
-/// One in so many of the process' descriptors is for guests. Half are for clients of the API, or for the addresses of pods.
+/// Guests get the process's descriptors divided by this. Half are for API clients or pod addresses.
 const FRACTION: usize = 4;
-/// Those of one container at most, and never more than half of all.
+/// The limit for one container, capped at half of the guests' total.
 const OF_CONTAINER: usize = 4096;
-/// Those to which each container has a claim.
+/// Descriptors that each container may take from the pool's reserve.
 const OWN: usize = 32;
 
-/// Those of all guests.
+/// The descriptor budget of all guests.
 pub(crate) struct Descriptors {
     pool: Arc<ResourcePool>,
     of_container: usize,
 }
 
-/// Those of one container.
+/// The descriptor budget of one container.
 pub(crate) struct Quota {
     share: Share,
     free: Arc<Semaphore>,
@@ -31,20 +31,20 @@ pub(crate) struct Quota {
     log: RuntimeLog,
 }
 
-/// The right to keep one open, until it is dropped.
+/// A permit for one open descriptor, released on drop.
 pub(crate) struct Slot {
     _of_node: Lease,
     _of_container: OwnedSemaphorePermit,
 }
 
 impl Descriptors {
-    /// In a process that may have so many files open.
+    /// `open_files` is the process's open file limit.
     pub(crate) fn new(open_files: usize) -> Self {
         let total = (open_files / FRACTION).min(Semaphore::MAX_PERMITS);
         Self { pool: ResourcePool::new(total, OWN), of_container: OF_CONTAINER.min(total / 2) }
     }
 
-    /// For another container, whose log is told when it is refused one.
+    /// Creates a container's quota. Denials are written to `logs`.
     pub(crate) fn quota(&self, logs: LogSink) -> Arc<Quota> {
         Arc::new(Quota {
             share: self.pool.share(1),
@@ -56,7 +56,7 @@ impl Descriptors {
 }
 
 impl Quota {
-    /// `None`: the container may have no more now, and its log says why.
+    /// Takes a slot. `None` if a limit is reached, which is reported in the container's log.
     pub(crate) fn take(&self) -> Option<Slot> {
         let Ok(of_container) = self.free.clone().try_acquire_owned() else {
             self.log.write(&format_args!(

@@ -10,36 +10,36 @@ use wasmtime_wasi_http::p2::body::HostOutgoingBody;
 use wasmtime_wasi_http::p2::types::{HostOutgoingRequest, HostOutgoingResponse};
 use wasmtime_wasi_http::p3;
 
-/// The most bytes of names and values in one set of headers.
+/// Maximum bytes of names and values in one set of headers.
 pub(crate) const FIELDS_BYTES: usize = 128 << 10;
-/// The most chunks of a body that a guest may write ahead of the receiver.
+/// Maximum chunks of a body that a guest may write ahead of the receiver.
 pub(crate) const BODY_CHUNKS: usize = 4;
-/// The most bytes in one chunk.
+/// Maximum bytes in one chunk.
 pub(crate) const BODY_CHUNK_BYTES: usize = 64 * 1024;
 
-/// Why an instance is ended for this.
+/// The failure message for exceeding the limit.
 pub(crate) const HOST_MEMORY_EXCEEDED: &str =
     "the instance's HTTP headers and buffered bodies exceed the memory limit";
-/// What an entry of a map of headers takes beside its name and value.
+/// The overhead of a header map entry, in addition to its name and value.
 const ENTRY_BYTES: usize = 100;
-/// What is held for an instance at most, whatever it may have of its own.
+/// The most that the host holds for one instance, regardless of its memory limit.
 const HELD_BYTES_MAX: usize = 256 << 20;
-/// What may wait in a body that a guest writes: its chunks, one for which wasmtime keeps a place besides, and its trailers.
+/// The most that an outgoing body can buffer: its chunks, one extra slot that wasmtime reserves, and its trailers.
 const BODY_BYTES: usize = (BODY_CHUNKS + 1) * BODY_CHUNK_BYTES + FIELDS_BYTES;
-/// Bodies up to this are an instance's own affair: they count as full, and most are nearly empty.
+/// Body memory up to this is not charged, because bodies are counted as full and most are nearly empty.
 const OWN_BODY_BYTES: usize = 8 * BODY_BYTES;
 
-/// Bytes, about.
+/// An estimate in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HostMemory {
-    /// With the first lines of requests. The guest filled them.
+    /// Headers and request lines, which the guest filled.
     pub(crate) headers: usize,
-    /// What written bodies may take; how much of it they do is not known.
+    /// The upper bound for outgoing bodies; their actual size is unknown.
     pub(crate) bodies: usize,
 }
 
 impl HostMemory {
-    /// Looks through all handles of an instance.
+    /// Scans all handles of an instance.
     pub(crate) fn of(table: &mut ResourceTable) -> Self {
         let (mut headers, mut writers, mut unsent) = (0, 0, 0);
         for entry in table.iter_mut() {
@@ -47,22 +47,22 @@ impl HostMemory {
             writers += usize::from(entry.is::<HostOutgoingBody>());
             unsent += usize::from(has_body(entry));
         }
-        // A body stays with its request when its writer is gone, and the other way round. Mostly they are the same ones.
+        // A body stays alive through either its message or its writer. Usually both refer to the same bodies.
         Self { headers, bodies: writers.max(unsent) * BODY_BYTES }
     }
 
-    /// What counts against the limit of memory.
+    /// The bytes that count against the memory limit.
     pub(crate) fn counted(self) -> usize {
         self.headers + self.bodies.saturating_sub(OWN_BODY_BYTES)
     }
 
-    /// Whether the host holds more than it would for anybody.
+    /// Whether the total exceeds `HELD_BYTES_MAX`.
     pub(crate) fn is_too_much(self) -> bool {
         self.headers.saturating_add(self.bodies) > HELD_BYTES_MAX
     }
 }
 
-/// Of a request, a response or a set of headers; 0 of anything else.
+/// The size of the head of a request or response, or of a set of headers; 0 for anything else.
 fn head_size(entry: &dyn Any) -> usize {
     let headers = None
         .or_else(|| entry.downcast_ref::<FieldMap>())
@@ -73,13 +73,13 @@ fn head_size(entry: &dyn Any) -> usize {
     headers.map_or(0, |headers| size(headers)) + first_line_size(entry)
 }
 
-/// Whether it is a request or a response that has not been sent, with a body.
+/// Whether the entry is an unsent request or response with a body.
 fn has_body(entry: &dyn Any) -> bool {
     entry.downcast_ref::<HostOutgoingRequest>().is_some_and(|request| request.body.is_some())
         || entry.downcast_ref::<HostOutgoingResponse>().is_some_and(|response| response.body.is_some())
 }
 
-/// Of a request that is being made; 0 of anything else.
+/// The size of a request's request line; 0 for anything else.
 fn first_line_size(entry: &dyn Any) -> usize {
     if let Some(request) = entry.downcast_ref::<HostOutgoingRequest>() {
         let method = if let Method::Other(name) = &request.method { name.len() } else { 0 };
@@ -94,10 +94,10 @@ fn first_line_size(entry: &dyn Any) -> usize {
     })
 }
 
-/// What they take in memory, about.
+/// The approximate memory use of a header map.
 pub(crate) fn size(headers: &HeaderMap) -> usize {
     let texts: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    // The room for names that it has had stays.
+    // Capacity that the map once needed stays allocated.
     let entries = headers.len() + headers.capacity().saturating_sub(headers.keys_len());
     texts + entries * ENTRY_BYTES
 }

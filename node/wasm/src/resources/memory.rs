@@ -22,30 +22,30 @@ use crate::resources::host_memory::HostMemory;
 use crate::resources::meter::Meter;
 use crate::scheduling::NonPreemptible;
 
-/// A memory beyond this is large: as much as a guest may hand to the host in one call.
+/// The threshold for a large memory: the most that a guest may pass to the host in one call.
 const LARGE_BYTES: usize = 16 << 20;
-/// One beyond this is too large to copy half of it to the other half where others wait. Interpreters begin with less.
+/// Above this size, copying half of a memory would block a shared thread for too long. Interpreters start with less.
 const HUGE_BYTES: usize = 64 << 20;
-/// What the host holds up to this is an instance's own affair: that cannot wait for room, and no request shall fail for want of a few bytes.
+/// Host memory up to this is not charged to the container's shared account: such allocations cannot wait, and no
+/// request should fail over a few bytes.
 const OWN_HELD_BYTES: usize = 64 << 10;
 
-/// Counts what the instance's linear memories, GC heap and tables take, with what the host holds for it, and refuses what is beyond
-/// the limit.
+/// Counts the instance's linear memories, GC heap, tables and host memory, and denies allocations beyond the limit.
 pub(crate) struct MemoryLimit {
-    /// Of the container, which is told of all that its instances take and give back.
+    /// The container's meter, which tracks the allocations of all its instances.
     meter: Arc<Meter>,
     limit_bytes: usize,
     used_bytes: usize,
-    /// The part of that which its memories and tables began with.
+    /// The part of `used_bytes` that is the initial size of memories and tables.
     first_bytes: usize,
-    /// Held by the host on the instance's behalf, when that was last looked at.
+    /// The host memory held for the instance at the last check.
     held_bytes: usize,
-    /// Where there is a limit.
+    /// Present only if there is a limit.
     written: Option<Arc<DirtyPages>>,
     refused: bool,
-    /// Whether it was for what the host holds.
+    /// Whether the denial was for host memory.
     pub(crate) host_memory_exceeded: bool,
-    /// How often a memory was let become large.
+    /// The number of memories that have grown beyond `LARGE_BYTES`.
     large_memories: u32,
     /// Whether one uninterruptible step can cover much of a single memory: a WASI 0.3 stream, an instruction on a GC array, or a
     /// preview-1 read or write.
@@ -54,7 +54,7 @@ pub(crate) struct MemoryLimit {
 }
 
 impl MemoryLimit {
-    /// `None` leaves only the 4 GiB that a 32-bit memory can have.
+    /// With `None`, the only limit is the 4 GiB of a 32-bit memory.
     pub(crate) fn new(limit_bytes: Option<u64>, meter: Arc<Meter>) -> Self {
         let limit_bytes = limit_bytes.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         let limit_bytes = meter.resized_memory_limit().or(limit_bytes);
@@ -82,7 +82,7 @@ impl MemoryLimit {
         self.refused
     }
 
-    /// Whether it had better be replaced: see [`DirtyPages::should_retire`].
+    /// Whether the instance should be replaced; see [`DirtyPages::should_retire`].
     pub(crate) fn should_retire(&self) -> bool {
         self.written.as_ref().is_some_and(|written| written.should_retire())
     }
@@ -92,7 +92,7 @@ impl MemoryLimit {
         self.written.clone()
     }
 
-    /// Counts what the host holds for the instance now. False if that is more than it may have.
+    /// Records the host memory that is now held for the instance. Returns false if it exceeds the limit.
     pub(crate) fn hold(&mut self, held: HostMemory) -> bool {
         let bytes = held.counted();
         let [before, now] = [self.held_bytes, bytes].map(shared_part);
@@ -109,13 +109,13 @@ impl MemoryLimit {
         fits
     }
 
-    /// Its part of what the instances of the container have grown by.
+    /// This instance's part of the container's growth.
     fn grown_bytes(&self) -> usize {
         self.used_bytes - self.first_bytes + shared_part(self.held_bytes)
     }
 
-    /// What the engine cannot do is not granted, so nothing is ever given back: its word that a growth failed may be of one that it
-    /// never asked for.
+    /// Denies growth that the engine cannot perform, so that no grant has to be undone: the engine may report a failed
+    /// growth that it never requested.
     async fn grow(&mut self, by_bytes: usize, is_first: bool, is_possible: bool) -> bool {
         let (growth, limit, first) = (&self.meter.growth, self.limit(), self.first_bytes);
         let fits = self.used_bytes.saturating_add(self.held_bytes).saturating_add(by_bytes) <= self.limit();
@@ -123,7 +123,7 @@ impl MemoryLimit {
             return false;
         }
         let (own, written) = (self.grown_bytes(), self.written.as_deref());
-        // An allocator that is refused asks again, for less: it has waited once.
+        // An allocator retries a denied request with a smaller one, so wait only once.
         let is_granted = fits
             && (is_first
                 || growth.try_add(by_bytes, limit, first)
@@ -141,7 +141,7 @@ impl MemoryLimit {
     }
 }
 
-/// What counts of so many bytes that the host holds for the whole container.
+/// The part of an instance's host memory that is charged to the container's shared account.
 fn shared_part(held_bytes: usize) -> usize {
     held_bytes.saturating_sub(OWN_HELD_BYTES)
 }
@@ -191,7 +191,7 @@ mod tests {
 
     use super::*;
 
-    /// Of one container with a limit of 1,000 bytes, each begun with 400.
+    /// Instances of one container with a limit of 1,000 bytes, each with an initial 400.
     async fn instances<const N: usize>() -> [MemoryLimit; N] {
         let meter = Arc::<Meter>::default();
         let mut all = [(); N].map(|()| MemoryLimit::new(Some(1000), meter.clone()));

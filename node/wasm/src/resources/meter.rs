@@ -9,8 +9,8 @@ use isopod_node_pod::stats::{Counts, Latencies};
 use crate::resources::memory::Growth;
 use crate::scheduling::CpuAccount;
 
-/// The upper bounds, in microseconds, by which requests are sorted after the time until their response began. A fresh
-/// instance that only answers takes less than the first.
+/// The bucket bounds for the time until a response begins, in microseconds. A fresh instance that only responds takes
+/// less than the first.
 const BOUNDS_US: [u64; 14] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000,
     10_000_000,
@@ -20,12 +20,12 @@ const BOUNDS_US: [u64; 14] = [
 pub struct Meter {
     pub(crate) cpu: Arc<CpuAccount>,
     pub(crate) memory: Memory,
-    /// The part of that by which they share its limit.
+    /// The part of the memory that counts against the instances' shared limit.
     pub(crate) growth: Growth,
     /// The memory limit in bytes after a resize; 0 before the first.
     resized_limit: AtomicUsize,
 
-    /// Made with the first request: most pods are idle.
+    /// Allocated on the first request, since most pods are idle.
     requests: OnceLock<Box<Requests>>,
 }
 
@@ -33,13 +33,13 @@ pub struct Meter {
 #[derive(Default)]
 pub(crate) struct Memory {
     held_bytes: AtomicU64,
-    /// The most that was held since somebody looked.
+    /// The peak since the last reading.
     most_bytes: AtomicU64,
 }
 
 #[derive(Default)]
 struct Requests {
-    /// One more than bounds: the last takes what is slower than all of them.
+    /// One counter for each bound, plus an overflow bucket.
     answered: [AtomicU64; BOUNDS_US.len() + 1],
     total_ns: AtomicU64,
 }
@@ -51,7 +51,7 @@ impl Default for Meter {
 }
 
 impl Meter {
-    /// Counters of a container that may use so many thousandths of a core, and requests so many.
+    /// Creates the counters of a container with this CPU limit and request, in millicores.
     pub(crate) fn new(cpu_limit_millis: Option<u32>, cpu_request_millis: Option<u32>) -> Self {
         Self {
             cpu: Arc::new(CpuAccount::new(cpu_limit_millis, cpu_request_millis)),
@@ -63,7 +63,7 @@ impl Meter {
         }
     }
 
-    /// Its share of processors that others want, too: 1024 for a core.
+    /// The CPU shares: 1024 for each requested core.
     pub(crate) fn cpu_weight(&self) -> u64 {
         self.cpu.shares()
     }
@@ -79,7 +79,7 @@ impl Meter {
         Some(self.resized_limit.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    /// Counts a request whose response began after so long.
+    /// Records a request whose response began after `took`.
     pub(crate) fn answered(&self, took: Duration) {
         let requests = self.requests.get_or_init(Box::default);
         let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
@@ -88,8 +88,8 @@ impl Meter {
         requests.total_ns.fetch_add(took_ns, Ordering::Relaxed);
     }
 
-    /// What was used so far. Its memory is the most that instances held at once since this was last asked: many live
-    /// for less than a millisecond, and would hardly ever be met.
+    /// The usage so far. Memory is the peak since the last call, because many instances live for less than a
+    /// millisecond and sampling would miss them.
     pub fn counts(&self) -> Counts {
         let memory_bytes = self.memory.take_most();
         let (periods, throttled_periods) = self.cpu.periods();
@@ -104,7 +104,7 @@ impl Meter {
         }
     }
 
-    /// Requests answered so far; `None` if there was none.
+    /// The latencies of all requests so far; `None` if there were none.
     pub fn latencies(&self) -> Option<Latencies> {
         let requests = self.requests.get()?;
         let bounds = BOUNDS_US.iter().map(|bound_us| Duration::from_micros(*bound_us).as_secs_f64());

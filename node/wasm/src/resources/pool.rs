@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// One in so many is left for containers that hold few.
+/// The pool's size divided by this is reserved for containers that hold few units.
 const RESERVED_FRACTION: usize = 4;
-/// Those who wait for a permit of one [`Permits`]; the next is refused, to try elsewhere.
+/// Maximum number of waiters on one [`Permits`]. Further callers are refused, so that they can try elsewhere.
 const WAITING: usize = 512;
-/// How long they wait.
+/// The timeout for acquiring a permit.
 pub(crate) const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Permits, and those who wait for one.
+/// A semaphore with a bounded number of waiters.
 pub(crate) struct Permits {
     pub(crate) free: Arc<Semaphore>,
     pub(crate) waiting: AtomicUsize,
@@ -27,12 +27,12 @@ impl Permits {
         Self { free: Arc::new(Semaphore::new(count)), waiting: AtomicUsize::new(0) }
     }
 
-    /// Takes so many if they are there.
+    /// Takes `count` permits if they are available.
     pub(crate) fn try_take(&self, count: u32) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_many_owned(count).ok()
     }
 
-    /// Takes them, or waits. `None`: too many wait already, it takes too long, or there will be no more.
+    /// Takes `count` permits, waiting if necessary. `None` if there are too many waiters, on timeout, or if closed.
     pub(crate) async fn take(&self, count: u32) -> Option<OwnedSemaphorePermit> {
         if let Some(permit) = self.try_take(count) {
             return Some(permit);
@@ -46,7 +46,7 @@ impl Permits {
     }
 }
 
-/// One who waits, also if it gives up by being dropped.
+/// Decrements the waiter count on drop, including on cancellation.
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl Drop for Waiting<'_> {
@@ -55,27 +55,27 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// All that there is of one thing.
+/// All units of one resource.
 pub(crate) struct ResourcePool {
     pub(crate) all: Permits,
-    /// Each needs a second permit: one of these, which are fewer, or else one of its container's own.
+    /// Each unit needs a second permit, from this smaller common set or else from its container's reserve.
     common: Permits,
-    /// How many of its own a container has.
+    /// The size of each container's reserve.
     own: usize,
-    /// Told when the one or the other has run out: who holds one without need then lets it go.
+    /// Notified when `all` or `common` runs out, so that idle holders release their units.
     wanted: Notify,
     wanted_common: Notify,
 }
 
-/// One container's way to them.
+/// One container's handle to the pool.
 pub(crate) struct Share {
     pool: Arc<ResourcePool>,
     own: Arc<Semaphore>,
-    /// Each of the container's counts as so many.
+    /// The number of units in each of the container's leases.
     weight: u32,
 }
 
-/// One of them, until it is dropped.
+/// Units of the pool, released on drop.
 pub(crate) struct Lease {
     _of_all: OwnedSemaphorePermit,
     _second: OwnedSemaphorePermit,
@@ -83,7 +83,7 @@ pub(crate) struct Lease {
 }
 
 impl ResourcePool {
-    /// So many in all, of which each container has a claim to `own`.
+    /// Creates a pool of `total` units, with a reserve of `own` for each container.
     pub(crate) fn new(total: usize, own: usize) -> Arc<Self> {
         Arc::new(Self {
             all: Permits::new(total),
@@ -94,13 +94,13 @@ impl ResourcePool {
         })
     }
 
-    /// For another container, which takes `weight` at a time.
+    /// Creates the handle of a container that takes `weight` units at a time.
     pub(crate) fn share(self: &Arc<Self>, weight: u32) -> Share {
         let own = Arc::new(Semaphore::new(self.own.max(weight as usize)));
         Share { pool: self.clone(), own, weight }
     }
 
-    /// Returns when somebody waits for what the holder of `taken` could let go.
+    /// Resolves when a waiter needs the units that `taken` holds.
     pub(crate) async fn wanted(&self, taken: &Lease) {
         tokio::select! {
             () = self.wanted.notified() => {}
@@ -110,13 +110,13 @@ impl ResourcePool {
 }
 
 impl Share {
-    /// Takes one if the container may have it now.
+    /// Takes a lease if one is available to the container now.
     pub(crate) fn try_take(&self) -> Option<Lease> {
         let (second, is_own) = self.try_second()?;
         Some(Lease { _of_all: self.pool.all.try_take(self.weight)?, _second: second, is_own })
     }
 
-    /// The same, and waits as [`Permits::take`] does. Cancel-safe.
+    /// Takes a lease, waiting as [`Permits::take`] does. Cancel-safe.
     pub(crate) async fn take(&self) -> Option<Lease> {
         let ResourcePool { all, common, wanted, wanted_common, .. } = &*self.pool;
         let (second, is_own) = match self.try_second() {

@@ -7,17 +7,17 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::engine::ENGINES;
 
-/// Memory maps of one live pooled instance, measured: linear memory, tables and fiber stack, each with guards. That is 6, and 8 in
-/// the engine that has two stacks for each.
+/// The measured memory maps of one live instance: linear memory, tables and fiber stack, each with guards. It is 6, or
+/// 8 in the engine with two stacks for each instance.
 const MAPS_PER_INSTANCE: u64 = 7;
 /// Address space of one slot: 4 GiB of linear memory with its guards, tables, and the fiber stack.
 const ADDRESS_SPACE_PER_INSTANCE: u64 = (4 << 30) + (128 << 20);
-/// Used where the kernel's limit cannot be read; it is Linux' default.
+/// Linux's default, used if the kernel's limit cannot be read.
 const DEFAULT_MAX_MAPS: u64 = 65_530;
-/// The share of the maps that is left for everything else: compiled code, threads, the allocator.
+/// The maps divided by this are reserved for everything else: compiled code, threads, the allocator.
 const MAPS_RESERVED_FRACTION: u64 = 6;
 
-/// The limits that count, as read from the host.
+/// The host's relevant limits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HostLimits {
     /// `vm.max_map_count`.
@@ -37,13 +37,13 @@ impl HostLimits {
         Self { max_maps, address_space_bytes }
     }
 
-    /// How many instances may live at once when `wanted` are asked for; 0 when the host allows none.
+    /// The number of concurrent instances that the host allows, up to `wanted`. May be 0.
     pub(crate) fn live_instances(self, wanted: u32) -> u32 {
         let usable_maps = self.max_maps - self.max_maps / MAPS_RESERVED_FRACTION;
         let by_maps = usable_maps / MAPS_PER_INSTANCE;
         // Half of a limited address space is for the rest of the process.
         let by_space = self.address_space_bytes.map_or(u64::MAX, |b| b / 2 / ADDRESS_SPACE_PER_INSTANCE);
-        // All of them may be in one engine now, and in the other later: a slot keeps what it took.
+        // All instances may be in one engine now and in the other later, and a slot retains its maps.
         u32::try_from(by_maps.min(by_space) / ENGINES).unwrap_or(u32::MAX).min(wanted)
     }
 }
@@ -70,10 +70,10 @@ fn can_reserve(bytes: u64) -> bool {
     }
 }
 
-/// How many files this process may have open, after it has asked for all it can: a shell and systemd begin with 1,024.
+/// Raises the open file limit to its maximum and returns it. Shells and systemd default to 1,024.
 pub(crate) fn raise_open_files() -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    // If it is refused, the limit is what it was.
+    // On failure the limit stays unchanged.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX)
 }

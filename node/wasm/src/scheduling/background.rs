@@ -67,7 +67,8 @@ impl Background {
         self.0[0].queue_length.clone()
     }
 
-    /// Runs `future` within the shares of `account`. Dropping the task cancels it; a panic is passed on to whoever awaits it.
+    /// Runs `future` within the shares of `account`. Dropping the task cancels it; a panic propagates to the awaiting
+    /// task.
     pub(super) fn spawn<T: Send + 'static>(
         &self,
         account: Arc<CpuAccount>,
@@ -152,7 +153,7 @@ impl Pool {
 /// With `SCHED_BATCH`, this thread does not preempt the worker thread that wakes it.
 #[expect(unsafe_code, reason = "no library wraps sched_setattr")]
 fn lower_priority() -> io::Result<()> {
-    // That of the main thread: the thread that started this one may be a background thread.
+    // Use the main thread's nice value, since the thread that started this one may be a background thread.
     let nice = rustix::process::getpriority_process(Some(rustix::process::getpid()))?;
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,

@@ -108,7 +108,7 @@ impl Usage {
     }
 }
 
-/// What moves between threads.
+/// The guest's state, which moves between threads.
 struct Work<T> {
     future: BoxFuture<'static, T>,
     usage: Usage,
@@ -128,7 +128,7 @@ impl<T> Work<T> {
         polled
     }
 
-    /// Runs until the guest ends, or gives it back once it no longer belongs in the background.
+    /// Runs until the guest finishes, or returns it once it does not belong in the background.
     async fn run_in_background(mut self) -> Result<T, Self> {
         let output = std::future::poll_fn(|cx| match self.run_slice(cx) {
             Poll::Ready(output) => Poll::Ready(Some(output)),

@@ -1,4 +1,4 @@
-//! What the engine keeps for a guest apart from its memory has bounds.
+//! Tests the limits on what the engine stores for a guest outside its memory.
 
 use super::hostile::end_within_16_mib;
 use super::*;
@@ -30,7 +30,7 @@ async fn a_guest_has_only_so_many_handles_of_its_own_resources() {
     }
 }
 
-/// So many times so many parts, each of which is `part`.
+/// A component with `count` × `count` instances of `part`.
 fn squared(count: usize, part: &str) -> String {
     let instances = |of: &str| format!("(instance (instantiate {of}))").repeat(count);
     format!(
@@ -97,7 +97,7 @@ async fn trailers_that_nobody_reads_give_their_handle_back() {
     write_futures("unread").await;
 }
 
-/// Fails unless this `entry` of `errors.wat` ends well, with requests and with responses.
+/// Asserts that this `entry` of `errors.wat` succeeds, with requests and with responses.
 async fn write_futures(entry: &str) {
     let options = [r#"(param "options" (option (own $options)))"#, "i32 i32", "(i32.const 0) (i32.const 0)"];
     for (kind, [options, slots, none]) in [("request", options), ("response", [""; 3])] {

@@ -1,8 +1,8 @@
-//! Containers that are processes.
+//! Tests of command containers.
 
 use super::*;
 
-/// Runs the tool to its end: exit code, reason, and what it wrote.
+/// Runs the tool to completion and returns its exit code, reason, message and log.
 async fn run(args: &[&str], change: impl FnOnce(&mut ContainerSpec)) -> (i32, Reason, String, String) {
     let node = Node::new();
     let container = node
@@ -50,7 +50,7 @@ async fn a_trap_is_told_with_its_frames() {
     assert!(log.contains("as asked"), "{log}");
 }
 
-/// Where a C program divided by zero, told by its debug information.
+/// Debug info locates a C program's division by zero.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trap_is_told_with_its_source_lines() {
     let node = Node::new();
@@ -67,7 +67,7 @@ async fn a_trap_is_told_with_its_source_lines() {
     let line = |text: &str| 1 + source.lines().position(|line| line.contains(text)).unwrap();
     assert!(place("divide").starts_with(&format!("at ./main.c:{}:", line("1000 / by"))), "{message}");
     assert!(place("settle").starts_with(&format!("at ./main.c:{}:", line("return divide("))), "{message}");
-    // The log says the same, for whoever looks there.
+    // The log has the same message.
     let log = node.log().await;
     assert_eq!(log, format!("isopod: the command failed: {message}\n"));
 }
@@ -78,7 +78,7 @@ async fn memory_beyond_the_limit_ends_in_oom_killed() {
         let (code, reason, _, _) = run(&args, |spec| spec.memory_limit_bytes = Some(16 << 20)).await;
         assert_eq!((code, reason), (137, Reason::OomKilled), "{args:?}");
     }
-    // Not even enough to begin.
+    // Too little even to start.
     let (code, reason, _, _) = run(&[], |spec| spec.memory_limit_bytes = Some(64 << 10)).await;
     assert_eq!((code, reason), (137, Reason::OomKilled));
 }
@@ -171,17 +171,17 @@ async fn processor_time_is_held_to_the_limit() {
         .start("tool", |spec| {
             spec.args = vec!["spin".into()];
             spec.cpu_limit_millis = Some(100);
-            // After compiling, before the meter is made.
+            // After compiling, before the meter is created.
             start = Some(std::time::Instant::now());
         })
         .await;
     let start = start.unwrap();
-    // What the first period grants at once is 10 ms; the rest comes at a tenth of a core.
+    // The first period grants 10 ms at once; the rest accrues at a tenth of a core.
     while container.meter().counts().cpu < Duration::from_millis(60) {
         assert!(start.elapsed() < DEADLINE, "it never gets its time");
         tokio::task::yield_now().await;
     }
-    // A turn is counted at once and paid for afterwards: the next one comes when it is paid.
+    // A time slice is charged afterwards, and the next one starts when that debt is repaid.
     let used = container.meter().counts().cpu;
     while container.meter().counts().cpu == used {
         assert!(start.elapsed() < DEADLINE, "it never gets another turn");

@@ -1,4 +1,4 @@
-//! Clients that are attached to commands.
+//! Tests of attaching clients to commands.
 
 use futures::StreamExt as _;
 use isopod_node_pod::console::{Program, StreamOptions};
@@ -6,7 +6,7 @@ use isopod_node_pod::logs::Stream;
 
 use super::*;
 
-/// Attaches a client to a command that reads its input to the end and says what it was.
+/// Attaches a client to a command that reads all its input and prints it.
 async fn reader(standard: StdioOptions, query: &str) -> (Node, Container, Program) {
     let node = Node::new();
     let container = node
@@ -19,7 +19,7 @@ async fn reader(standard: StdioOptions, query: &str) -> (Node, Container, Progra
     (node, container, program)
 }
 
-/// All that the client hears, up to the end of the command.
+/// All output that the client receives until the command exits.
 async fn heard(program: &mut Program) -> String {
     let pieces = program.output.by_ref().map(|piece| {
         let (stream, bytes) = piece.unwrap();
@@ -50,7 +50,7 @@ async fn an_input_that_stays_open_takes_one_client_after_the_other() {
     first.input.end().await;
     drop(first);
     let mut second = container.console().attach(&StreamOptions::from_query("stdin=1&tty=1").unwrap());
-    // Typed, mended, and ended with ctrl-d.
+    // Type, correct a character, and end with Ctrl-D.
     second.input.write("twi\x7fo\r\x04".into()).await;
     assert_eq!(heard(&mut second).await, "twi\x08 \x08o\r\nOk(\"one two\\n\")\r\n");
 }

@@ -20,8 +20,8 @@ async fn start(guest: &str, instances: Instances, request_timeout: Option<Durati
     (node, container)
 }
 
-/// Advances the clock until `future` is done, which paused time does not do by itself beside a guest that computes. Also returns the
-/// whole seconds that it took.
+/// Advances the clock until `future` is done, since paused time does not auto-advance while a guest computes. Also
+/// returns the elapsed whole seconds.
 async fn timed<T>(future: impl Future<Output = T>) -> (T, u64) {
     let start = Instant::now();
     let clock = async {

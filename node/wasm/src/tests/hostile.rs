@@ -1,4 +1,4 @@
-//! Guests that mean harm, and what they get for it.
+//! Tests with hostile guests.
 
 use wasm_encoder::{
     CodeSection, EntityType, ExportKind, ExportSection, Function, FunctionSection, ImportSection,
@@ -8,7 +8,7 @@ use wasm_encoder::{
 use super::*;
 use crate::scheduling::thread_cpu_time;
 
-/// A core module whose `_start` grows a table by 1024 elements until it may not, then traps.
+/// A core module whose `_start` grows a table by 1024 elements until that is denied, then traps.
 fn table_grower() -> Vec<u8> {
     let mut types = TypeSection::new();
     types.ty().function([], []);
@@ -72,7 +72,7 @@ async fn tables_count_against_the_limit_of_memory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn growth_that_fails_takes_nothing_off_the_account() {
-    // Eight times 4 MiB, and after each more than its memory and its table could ever have.
+    // Grows by 4 MiB eight times, each followed by growth beyond the maximum of its memory and its table.
     let text = r#"(module
         (import "wasi_snapshot_preview1" "proc_exit" (func (param i32)))
         (memory (export "memory") 1)
@@ -87,7 +87,7 @@ async fn growth_that_fails_takes_nothing_off_the_account() {
     assert_eq!((code, reason), (137, Reason::OomKilled), "{message}");
 }
 
-/// A node whose thread that moves the epoch is late for ever.
+/// A node whose epoch thread never runs.
 fn never_interrupting() -> Node {
     let node = Node::new();
     node.runtime.host.scheduler.stop_epochs();
@@ -98,7 +98,7 @@ fn never_interrupting() -> Node {
 async fn the_caller_of_a_guest_that_lost_its_handles_is_told_why() {
     let node = never_interrupting();
     let container = node.start("unruly", |spec| spec.memory_limit_bytes = Some(16 << 20)).await;
-    // The later ones run in the background, beside whoever waits.
+    // Later requests run in the background, concurrently with the caller.
     for _ in 0..20 {
         let error = get(&container, "/hoard").await.expect_err("it fails").to_string();
         assert!(error.contains("out of memory: the instance's HTTP headers and buffered bodies"), "{error}");
@@ -152,7 +152,7 @@ async fn what_the_host_holds_is_counted_though_the_guest_is_never_interrupted() 
 async fn what_instances_write_to_the_memory_that_they_begin_with_counts_for_all_of_them() {
     let node = Node::new();
     let kept = Instances::Reused(Reuse { requests: 10, at_a_time: 1, idle: DEADLINE });
-    // 12 MiB: from the beginning, or in one step from nothing.
+    // 12 MiB, either as initial memory or grown from zero in one step.
     for (first, instances) in [(192, Instances::Fresh), (0, Instances::Fresh), (192, kept)] {
         let text = format!(
             r#"(component
@@ -185,7 +185,7 @@ async fn what_instances_write_to_the_memory_that_they_begin_with_counts_for_all_
     }
 }
 
-/// How a command in the text format ends with that limit.
+/// Runs a command in the text format with a 16 MiB limit and returns how it exits.
 pub(super) async fn end_within_16_mib(text: &str) -> (i32, Reason, String) {
     end(&within_16_mib(&Node::new(), text).await).await
 }
@@ -196,7 +196,7 @@ async fn within_16_mib(node: &Node, text: &str) -> Container {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn headers_that_a_guest_takes_out_again_do_not_stay_with_the_host() {
-    // 1,000 sets, each of which had 3,200 values of one name: 220 MB, if their room stayed.
+    // 1,000 sets that each held 3,200 values of one name: 220 MB if their capacity were retained.
     let node = Node::new();
     let (name, answer) = ("(local.get $set) (i32.const 0) (i32.const 1)", "(i32.const 16)");
     let delete = format!("(call $delete {name} {answer})");
@@ -229,7 +229,7 @@ async fn headers_that_a_guest_takes_out_again_do_not_stay_with_the_host() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bodies_that_wait_in_requests_count_against_the_limit_of_memory() {
-    // Keeps so many requests whose bodies it has let go of, and then takes its time.
+    // Holds `count` requests whose bodies it has dropped, and then keeps running.
     let keeping = |count: u32| {
         format!(
             r#"(component
@@ -275,7 +275,7 @@ async fn bodies_that_wait_in_requests_count_against_the_limit_of_memory() {
     }
 }
 
-/// The test's one thread is the one that serves.
+/// The test's only thread is the serving thread.
 #[tokio::test]
 async fn a_long_stream_from_a_guest_to_itself_is_not_copied_by_a_thread_that_serves() {
     // 128 MiB from one half of its memory to the other.
@@ -310,7 +310,7 @@ async fn a_long_stream_from_a_guest_to_itself_is_not_copied_by_a_thread_that_ser
     assert!(here < in_all / 2, "{here:?} of {in_all:?}");
 }
 
-/// The test's one thread is the one that serves.
+/// The test's only thread is the serving thread.
 #[tokio::test]
 async fn a_long_string_between_the_parts_of_a_component_is_not_copied_by_a_thread_that_serves() {
     let node = Node::new();
@@ -343,7 +343,7 @@ async fn a_storm_of_requests_is_held_to_the_handles_of_an_instance() {
     let Err(CallError::Trap(message)) = get(&front, "/storm?20000").await else { panic!("it is refused") };
     assert!(message.contains("resource table has no free keys"), "{message}");
     for container in [&back, &front] {
-        // On a slow machine it takes seconds until all that was sent is taken back, and requests wait two at most.
+        // On a slow machine, releasing the earlier requests takes seconds, and a request waits at most two.
         let answered =
             async { while !get(container, "/").await.is_ok_and(|response| response.status() == 200) {} };
         tokio::time::timeout(DEADLINE, answered).await.expect("it answers again");
@@ -386,7 +386,7 @@ async fn a_gigabyte_streams_through_a_pod_without_staying_in_it() {
     echo_a_gigabyte("unruly").await;
 }
 
-/// Fails if the body stays in memory on its way through `guest`.
+/// Fails if the body is buffered in memory while it passes through `guest`.
 pub(super) async fn echo_a_gigabyte(guest: &'static str) {
     const BYTES: u64 = 1 << 30;
     let node = Node::new();
@@ -405,7 +405,7 @@ pub(super) async fn echo_a_gigabyte(guest: &'static str) {
         }
     }
     assert_eq!(received, BYTES);
-    // Other tests of this process run beside it, so this is a tenth of what passed and no less.
+    // Other tests run concurrently in this process, so allow a tenth of the body's size.
     assert!(
         most.saturating_sub(before) < BYTES / 10,
         "{before} bytes resident before, {most} while it passed"
@@ -439,7 +439,7 @@ async fn containers_made_and_ended_by_the_thousand_leave_nothing() {
     }
     let grown = last.saturating_sub(first.unwrap_or_default());
     assert!(grown < 64 << 20, "{grown} bytes more after 1,800 containers");
-    // Other tests of this process open some at the same time.
+    // Other tests in this process also open files.
     assert!(files() < 1000, "{} open files", files());
     let _all =
         node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances()).await.unwrap();

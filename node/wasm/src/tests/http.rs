@@ -1,4 +1,4 @@
-//! Containers that serve.
+//! Tests of HTTP containers.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -58,7 +58,7 @@ async fn bodies_stream_both_ways() {
     let response = ask(&container, request("/echo", StreamBody::new(stream).boxed_unsync())).await.unwrap();
     let mut body = response.into_body();
     for piece in ["one", "two", "three"] {
-        // Each piece is back before the next is sent.
+        // Each chunk is echoed before the next is sent.
         sender.send(piece.into()).await.unwrap();
         let frame = tokio::time::timeout(DEADLINE, body.frame()).await.expect("a piece comes back");
         assert_eq!(frame.unwrap().unwrap().into_data().unwrap(), piece);
@@ -82,7 +82,7 @@ async fn a_large_body_passes_whole() {
 async fn a_finished_answer_has_a_known_length() {
     let node = Node::new();
     let container = node.start("hello", |_| ()).await;
-    // Unless its guest had to give way to others just before the end, which cannot happen every time.
+    // Retry in case the guest was preempted just before it finished.
     for _ in 0..1000 {
         let body = get(&container, "/").await.unwrap().into_body();
         if let Some(length) = http_body::Body::size_hint(&body).exact() {
@@ -114,8 +114,8 @@ async fn a_trap_fails_that_request_alone_and_is_told() {
 async fn a_trap_after_the_beginning_breaks_the_body() {
     let node = Node::new();
     let container = node.start("unruly", |_| ()).await;
-    // The guest gets that far in one go, so no byte has been sent: an error is still possible, and better. Unless it had to
-    // give way to others just then, which cannot happen every time.
+    // The guest traps within one time slice, before any byte is sent, so the call can still fail with an error. Retry
+    // in case it was preempted.
     let mut tries = 0..1000;
     loop {
         tries.next().expect("it never gets that far in one go");
@@ -161,7 +161,7 @@ async fn requests_share_the_memory_limit_of_their_container() {
     for answer in futures::future::join_all([(); 8].map(|()| get(&container, "/hog"))).await {
         assert!(matches!(answer, Err(CallError::Trap(message)) if message.starts_with("out of memory")));
     }
-    // Each began with less than 2 MiB.
+    // Each instance started with less than 2 MiB.
     let most_mib = container.meter().counts().working_set_bytes >> 20;
     assert!((60..64 + 7 * 2).contains(&most_mib), "{most_mib}");
     assert_eq!(get(&container, "/").await.unwrap().status(), 200);
@@ -194,7 +194,7 @@ async fn spinning_guests_hold_up_nobody() {
     let node = Node::new();
     let spinning = Arc::new(node.start("unruly", |_| ()).await);
     let serving = node.start("hello", |_| ()).await;
-    // More of them than threads.
+    // More spinning guests than threads.
     let spinners: Vec<_> = (0..6)
         .map(|i| {
             let (container, path) = (spinning.clone(), ["/spin", "/spin-late"][i % 2]);
@@ -207,7 +207,7 @@ async fn spinning_guests_hold_up_nobody() {
     for spinner in &spinners {
         assert!(!spinner.is_finished());
     }
-    // Those who give up take their guests with them.
+    // Cancelling a request cancels its guest.
     spinners.iter().for_each(tokio::task::JoinHandle::abort);
     tokio::time::timeout(DEADLINE, spinning.stop(Duration::ZERO)).await.expect("it stops");
     let _all =
@@ -228,7 +228,7 @@ async fn stopping_drains_then_cancels() {
         assert_eq!(rest.to_bytes(), "last words");
     };
     let writer = async {
-        // New requests are refused while the open one goes on, and come back whole.
+        // While the open request continues, new ones are refused and returned intact.
         loop {
             match get(&container, "/").await {
                 Err(CallError::Refused(request)) => break assert_eq!(request.uri(), "/"),
@@ -336,7 +336,7 @@ async fn greeter_front_passes_on_what_back_says() {
     assert_eq!(told, "front-0 says: good day from back-0 for /you\n");
 }
 
-/// With more of either, tokio would wake a second thread.
+/// With more tasks or wake-ups, Tokio would wake a second thread.
 #[tokio::test]
 async fn a_call_in_process_is_one_task_and_wakes_its_caller_once() {
     struct Wakes(tokio::sync::Semaphore);
@@ -349,7 +349,7 @@ async fn a_call_in_process_is_one_task_and_wakes_its_caller_once() {
     let _compiled = node.artifact("greeter").await;
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let mut seen = Vec::new();
-    // A guest may be interrupted, too, or be found slow and moved.
+    // Retry, since a guest may also be preempted or moved to the background.
     while !seen.contains(&(1, 1)) {
         assert!(seen.len() < 500, "tasks and wakes: {seen:?}");
         let front = node.start("greeter", |spec| spec.env = vec![("BACKEND".into(), "back".into())]).await;
@@ -408,7 +408,7 @@ async fn requests_beyond_the_instances_wait_for_one() {
         let container = container.clone();
         tokio::spawn(async move { get(&container, "/").await })
     };
-    // Nobody waits for ever: the request comes back whole, so that another pod can have it.
+    // The wait times out, and the request is returned intact so that another pod can serve it.
     let Err(CallError::Refused(request)) = ask().await.unwrap() else { panic!("there is no instance") };
     assert_eq!(request.uri(), "/");
     let answers: Vec<_> = (0..RESERVED_INSTANCES).map(|_| ask()).collect();
@@ -421,7 +421,7 @@ async fn requests_beyond_the_instances_wait_for_one() {
     let all_answered = async {
         for answer in answers {
             let mut answer = answer.await.unwrap();
-            // On a slow machine its turn may come after the two seconds that it waits: then it is asked again.
+            // On a slow machine the request may exceed its two-second wait, so retry.
             while matches!(answer, Err(CallError::Refused(_))) {
                 answer = get(&container, "/").await;
             }

@@ -2,17 +2,17 @@
 
 use super::*;
 
-/// With these a container may have 200 descriptors, and all of them 400.
+/// With this limit a container may have 200 descriptors, and all containers 400.
 const OPEN_FILES: usize = 1600;
 
-/// A node, and a folder with a file `f` for its guests.
+/// A node, and a directory with a file `f` for its guests.
 fn node_with_folder(open_files: usize) -> (Node, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("f"), "text").unwrap();
     (Node::with(|config| config.open_files = open_files), folder)
 }
 
-/// How many the container got of something, and the answer that keeps them open.
+/// How many of `what` the container could open, and the response body that keeps them open.
 async fn hoard(container: &Container, what: &str) -> (usize, Body) {
     let mut body = get(container, &format!("/open?{what}")).await.unwrap().into_body();
     let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
@@ -26,11 +26,11 @@ async fn a_container_has_only_so_many_descriptors_whatever_it_opens() {
     let back = node.start("hello", |_| ()).await;
     node.network.hosts.lock().unwrap().insert("back.ns".into(), back.handler().unwrap());
     for what in ["files", "streams", "listings", "sockets", "requests"] {
-        // One is the folder's.
+        // The mounted directory takes one.
         assert_eq!(hoard(&container, what).await.0, 199, "{what}");
         node.no_instance_is_left().await;
     }
-    // They are handles of the same folders, however often it asks.
+    // Repeated calls return handles of the same open directories.
     let Err(CallError::Trap(message)) = get(&container, "/folders").await else { panic!("it is refused") };
     assert!(message.contains("resource table has no free keys"), "{message}");
     drop((container, back));
@@ -53,7 +53,7 @@ async fn containers_that_take_all_descriptors_they_get_leave_some_for_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_of_wasi_0_3_is_held_to_its_descriptors_and_keeps_no_thread_by_a_listing() {
-    // More listings than the runtime has threads that may block.
+    // More listings than the runtime has blocking threads.
     let (node, folder) = node_with_folder(4 * OPEN_FILES);
     for number in 0..150 {
         std::fs::create_dir(folder.path().join(number.to_string())).unwrap();
@@ -79,7 +79,7 @@ async fn a_socket_counts_for_as_long_as_a_stream_keeps_it_open() {
     let log = node.log().await;
     let count: usize =
         log.lines().last().and_then(|said| said.strip_suffix(" streams")?.parse().ok()).unwrap();
-    // Each takes three while its relay lasts.
+    // Each connection takes three descriptors while its relay exists.
     assert!((200 / 3..200).contains(&count), "{log}");
 }
 

@@ -43,7 +43,7 @@ async fn what_cannot_run_says_why() {
     }
 }
 
-/// A program in the place of the compiler, which may take 3 MiB.
+/// A stand-in for the compiler, with a 3 MiB limit.
 fn compiler(program: &str, verb: &'static str) -> Option<Compiler> {
     Some(Compiler { program: program.into(), verb, memory: 3 << 20, environment: &[] })
 }
@@ -55,7 +55,7 @@ async fn a_compiler_that_takes_too_long_is_ended() {
         config.compile_time = Duration::from_millis(100);
         config.compile_parallel = 1;
     });
-    // The second has to wait until the first has gone.
+    // The second has to wait until the first has exited.
     for guest in ["hello", "unruly"] {
         assert_eq!(
             refused(&node.runtime, &wasm(guest)).await,
@@ -64,11 +64,11 @@ async fn a_compiler_that_takes_too_long_is_ended() {
     }
 }
 
-/// The one thread of this runtime goes on with other things while a compiler works.
+/// This runtime's only thread stays responsive while a compiler runs.
 #[tokio::test]
 async fn compiling_leaves_the_thread_that_serves_alone() {
     const TAKES: Duration = Duration::from_secs(1);
-    // Its second argument adds nothing to the first; it ends without any code.
+    // The second argument is 0, so it sleeps for one second, and exits without producing code.
     let slow = Compiler { memory: 0, ..compiler("/bin/sleep", "1").unwrap() };
     let node = Node::with(|config| config.compiler = Some(slow));
     let (hello, began) = (wasm("hello"), Instant::now());
@@ -181,7 +181,7 @@ async fn a_runtime_started_again_finds_the_compiled_code() {
     let artifact = node.artifact("hello").await;
     let again =
         Runtime::new(Config { live_instances: 64, ..Config::new(node.dir.path().join("code")) }).unwrap();
-    // The bytes are not even looked at.
+    // The bytes are not read.
     let loaded = again.prepare(artifact.digest(), Bytes::new()).await.unwrap();
     assert_eq!(loaded.world(), World::Http);
     for (runtime, hits, misses) in [(&node.runtime, 0, 1), (&again, 1, 0)] {

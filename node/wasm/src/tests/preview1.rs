@@ -1,4 +1,5 @@
-//! Core modules on the preview-1 host: their memory is their own, and the limits of components hold.
+//! Tests of core modules on the preview-1 host: the host keeps no state in their memory, and the limits of components
+//! apply.
 
 use super::*;
 

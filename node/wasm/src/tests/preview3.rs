@@ -122,7 +122,7 @@ async fn a_service_of_wasi_0_3_reaches_the_names_of_the_cluster_alone() {
     assert_eq!(told("/fetch?back.ns").await, "200 Hello from back-0! You asked for /x\n");
     let elsewhere = told("/fetch?elsewhere.example").await;
     assert!(elsewhere.contains("NXDOMAIN"), "{elsewhere}");
-    // A body that is still being written comes from a guest that must run beside this one.
+    // A streaming body comes from a guest that must run concurrently with this one.
     node.network.hosts.lock().unwrap().insert("chain.ns".into(), front.handler().unwrap());
     let chained = told("/fetch?chain.ns").await;
     assert_eq!(chained, "200 calm\n");
@@ -199,11 +199,11 @@ async fn as_many_requests_as_allowed_share_an_instance_and_no_more() {
     }
 }
 
-/// Takes a minute: twice the idle time and the time to finish.
+/// Takes a minute: twice the sum of the idle timeout and `FINISH_TIME`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kept_instance_that_computes_on_after_its_last_response_is_ended() {
     let node = Node::new();
-    // It begins to compute before it has been idle for so long, and so never comes to leave.
+    // It starts computing before the idle timeout, and so never retires by itself.
     let reuse = Reuse { requests: 100, at_a_time: 1, idle: Duration::from_secs(1) };
     let change = |spec: &mut ContainerSpec| {
         (spec.instances, spec.cpu_limit_millis) = (Instances::Reused(reuse), Some(50));

@@ -1,4 +1,4 @@
-//! Instances that answer more than one request.
+//! Tests of instances that serve more than one request.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn reuse(requests: u32, at_a_time: u32) -> impl FnOnce(&mut ContainerSpec) {
     move |spec| spec.instances = Instances::Reused(Reuse { requests, at_a_time, idle })
 }
 
-/// How many requests the answering instance has had before.
+/// The number of earlier requests that the responding instance has served.
 async fn count(container: &Container) -> String {
     text(get(container, "/count").await.unwrap()).await
 }
@@ -16,7 +16,7 @@ async fn count(container: &Container) -> String {
 async fn an_instance_answers_as_many_requests_as_it_may() {
     let node = Node::new();
     let container = node.start("unruly", reuse(3, 1)).await;
-    // The next request may come before the last one's guest is quite done, and then finds another instance.
+    // A request may arrive before the previous guest has finished, and then gets another instance.
     let mut counts = Vec::new();
     for _ in 0..50 {
         counts.push(count(&container).await);

@@ -1,4 +1,4 @@
-//! Raw sockets of guests, with a network that knows one address besides the pod's own.
+//! Tests of guests' raw sockets, on a network with one address besides the pod's own.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use isopod_node_net::local::LocalPods;
 
 use super::*;
 
-/// What the network of these tests leads to the pod's own port, as a Service would.
+/// An address that the test network routes to the pod's own port, like a Service.
 const SERVICE: [u8; 4] = [127, 43, 0, 9];
 
 fn free_port() -> u16 {
@@ -14,7 +14,7 @@ fn free_port() -> u16 {
     listener.local_addr().unwrap().port()
 }
 
-/// Runs the tool to its end, and returns all that was said in its log so far.
+/// Runs the tool to completion and returns the log so far.
 async fn say(node: &Node, args: &[&str]) -> String {
     say_by(node, "tool", args).await
 }
@@ -52,7 +52,7 @@ async fn connections_of_wasi_0_3_are_made_within_the_same_grants() {
         let told = say_by(&client, guest, &["ask", &back, "hello"]).await;
         assert!(told.ends_with("hello\n"), "{told}");
     }
-    // Its handle is gone, and it listens all the same.
+    // It still listens although its handle was dropped.
     assert!(listener.listens());
     listener.stop(Duration::ZERO).await;
     until("the port is not free", || !listener.listens() && std::net::TcpListener::bind(addr).is_ok()).await;
@@ -92,7 +92,7 @@ async fn datagrams_reach_who_takes_them_and_answers_seem_to_come_from_who_was_as
     }
 }
 
-/// Who sends the next datagram.
+/// The source address of the next datagram.
 async fn sender(socket: &tokio::net::UdpSocket) -> SocketAddr {
     let received = tokio::time::timeout(DEADLINE, socket.recv_from(&mut [0; 8])).await;
     received.expect("a datagram comes").unwrap().1
@@ -108,7 +108,7 @@ async fn a_connected_socket_keeps_its_pod_while_that_is_there() {
     talk_while_a_second_pod_comes(First::Stays).await;
 }
 
-/// What becomes of the pod that a socket began with.
+/// Whether the pod that a socket first reached remains.
 enum First {
     Goes,
     Stays,
@@ -176,11 +176,11 @@ async fn a_command_listens_on_its_declared_port_and_another_reaches_it() {
         let told = say(&client, &["ask", &format!("back.ns:{port}"), "hello"]).await;
         assert!(told.ends_with("hello, hello\n"), "{told}");
     }
-    // Where nobody answers it is refused, as over a network.
+    // A connection to a closed port is refused, as on a real network.
     client.network.connections.lock().unwrap().insert(SocketAddr::from((SERVICE, 1)), (SERVICE, 1).into());
     let told = say(&client, &["ask", "back.ns:1", "hello"]).await;
     assert!(told.ends_with("not connected: connection-refused (error 14)\n"), "{told}");
-    // The port is free again with the container.
+    // Stopping the container frees the port.
     listener.stop(Duration::ZERO).await;
     until("the port stays taken", || !listener.listens() && std::net::TcpListener::bind(addr).is_ok()).await;
     drop(listener);

@@ -1,10 +1,10 @@
-//! What the specifications of WASI promise, asked by guests one by one. `docs/wasi.md` lists what is asked.
+//! Tests of the guarantees of the WASI specifications, which guests check one by one. `docs/wasi.md` lists the checks.
 
 use super::*;
 
 const LISTED: &str = include_str!("../../../../docs/wasi.md");
 
-/// A node on which `back.ns` answers, and the container that does.
+/// A node, and its container that serves `back.ns`.
 async fn node_with_back() -> (Node, Container) {
     let node = Node::new();
     let back = node.start("unruly", |spec| spec.logs = node.logs.open(&pod_ref(), "back", 0)).await;
@@ -12,7 +12,7 @@ async fn node_with_back() -> (Node, Container) {
     (node, back)
 }
 
-/// Runs a guest with a folder to write in and one that is read-only.
+/// Runs a guest with one writable and one read-only directory.
 async fn keeps_its_promises(guest: &str, more: &[&str], heading: &str) {
     let (node, _back) = node_with_back().await;
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
@@ -39,7 +39,7 @@ async fn keeps_its_promises(guest: &str, more: &[&str], heading: &str) {
     all_hold_and_are_listed(&own.collect::<Vec<_>>().join("\n"), heading);
 }
 
-/// Each line must begin with `ok`, and stand in the document's list.
+/// Each line must begin with `ok` and appear in the document's list.
 fn all_hold_and_are_listed(log: &str, heading: &str) {
     let section = LISTED.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     assert!(log.lines().all(|line| line.starts_with("ok ")), "{log}");

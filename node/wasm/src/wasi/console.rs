@@ -17,51 +17,51 @@ use wasmtime_wasi::p2::InputStream;
 
 use crate::wasi::terminal::{self, Terminal, Then};
 
-/// Pieces that wait for the guest to read them; whoever types more is made to wait.
+/// Capacity of the input channel in chunks; clients wait when it is full.
 const WAITING: usize = 8;
-/// So much of what a client sends is taken at once.
+/// Maximum size of one chunk of client input.
 const PIECE_BYTES: usize = 16 << 10;
 
 /// Whether a command has a standard input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stdin {
-    /// It reads the end at once.
+    /// Reads return end-of-file at once.
     #[default]
     Closed,
-    /// Clients come and go.
+    /// Stays open while clients attach and detach.
     Open,
-    /// It ends when the first client that speaks has left.
+    /// Closes when the first client that attached to it detaches.
     Once,
 }
 
-/// What a pod says of a container's standard streams.
+/// A container's standard stream settings from the pod's spec.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StdioOptions {
-    /// Its input.
+    /// The mode of standard input.
     pub stdin: Stdin,
-    /// Whether the guest is told that it has a terminal.
+    /// Whether the guest sees a terminal.
     pub tty: bool,
 }
 
-/// The input of one command, between its clients and itself.
+/// The standard input of one command, shared with its clients.
 pub(crate) struct Input {
     standard: StdioOptions,
-    /// `None` once nobody may speak any more.
+    /// `None` if no further client may write.
     to_guest: Mutex<Option<mpsc::Sender<Bytes>>>,
-    /// Until the guest has it.
+    /// `None` once the guest has taken it.
     from_clients: Mutex<Option<AsyncStdinStream>>,
-    /// Somebody pressed ctrl-c.
+    /// Cancelled when a client presses Ctrl-C.
     pub(crate) interrupted: CancellationToken,
 }
 
 impl Input {
-    /// `None` where there is nothing to keep.
+    /// `None` if the container has neither input nor a terminal.
     pub(crate) fn new(standard: StdioOptions) -> Option<Arc<Self>> {
         if standard == StdioOptions::default() {
             return None;
         }
         let (to_guest, mut from_clients) = mpsc::channel(WAITING);
-        // An empty piece is how a client says that this was all.
+        // An empty chunk signals end-of-file.
         let pieces = stream::poll_fn(move |cx| {
             let piece = from_clients.poll_recv(cx);
             piece.map(|piece: Option<Bytes>| piece.filter(|piece| !piece.is_empty()).map(Ok::<_, io::Error>))
@@ -80,13 +80,13 @@ impl Input {
         self.standard.tty
     }
 
-    /// The guest's end, which there is one of.
+    /// Takes the guest's end; there is only one.
     pub(crate) fn take(self: &Arc<Self>) -> Option<GuestInput> {
         let stream = lock(&self.from_clients).take()?;
         Some(GuestInput { stream, is_terminal: self.is_terminal() })
     }
 
-    /// A way to speak to the guest.
+    /// A sender to the guest's input, if it is open.
     fn speak(&self) -> Option<mpsc::Sender<Bytes>> {
         let mut to_guest = lock(&self.to_guest);
         match self.standard.stdin {
@@ -96,7 +96,7 @@ impl Input {
     }
 }
 
-/// What the guest reads.
+/// The guest's end of standard input.
 pub(crate) struct GuestInput {
     stream: AsyncStdinStream,
     is_terminal: bool,
@@ -118,7 +118,7 @@ impl StdinStream for GuestInput {
     }
 }
 
-/// A container, as clients are attached to it.
+/// The endpoint through which clients attach to a container.
 #[derive(Clone)]
 pub struct Console {
     pub(crate) logs: LogSink,
@@ -154,7 +154,7 @@ impl std::fmt::Debug for Console {
     }
 }
 
-/// What a client says, on its way to the guest.
+/// Forwards a client's input to the guest.
 struct Keyboard {
     to_guest: Option<mpsc::Sender<Bytes>>,
     terminal: Option<Terminal>,
@@ -165,7 +165,7 @@ struct Keyboard {
 impl Keyboard {
     async fn pass_on(&self, bytes: Bytes) {
         if let Some(to_guest) = &self.to_guest {
-            // A guest that has ended reads no more.
+            // Sending fails if the guest has exited.
             to_guest.send(bytes).await.ok();
         }
     }
@@ -201,13 +201,13 @@ impl ClientInput for Keyboard {
     }
 
     fn end(&mut self) -> BoxFuture<'_, ()> {
-        // The last to let go of it ends the input, unless the pod wants it to stay open.
+        // Dropping the last sender closes the input. With `Stdin::Open`, `Input` holds another.
         self.to_guest = None;
         async {}.boxed()
     }
 }
 
-/// A client that is attached neither changes the guest's terminal nor wants to know its exit code.
+/// The control of an attached client: it ignores resizes and reports no exit code.
 struct Attached;
 
 impl Control for Attached {

@@ -21,7 +21,7 @@ use wasmtime_wasi_http::{WasiHttp, WasiHttpView as _};
 
 use crate::wasi::guest::Guest;
 
-/// What is kept of a text. An instance can have some ten thousand futures.
+/// The length to which messages are truncated. An instance can have tens of thousands of futures.
 pub(crate) const TEXT_BYTES: usize = 256;
 
 type Outcome<T> = FutureReader<Result<T, ErrorCode>>;
@@ -43,7 +43,7 @@ fn truncate(error: &mut ErrorCode) {
     }
 }
 
-/// What a future has when all went well.
+/// The success value of a future.
 trait Success: Lift + Lower + Send + Sync + 'static {
     /// The handle that it owns.
     fn fields(&self) -> Option<u32>;
@@ -61,12 +61,13 @@ impl Success for Option<Resource<Fields>> {
     }
 }
 
-/// Passes on what the guest writes.
+/// Forwards the value that the guest writes, truncated.
 struct Truncating<T> {
     reader: Option<oneshot::Sender<Result<T, ErrorCode>>>,
-    /// Told when the reader has it, closed when that is gone. Only then is the write done: the instance may end right after.
+    /// Signalled when the reader has the value, and closed if the reader is dropped. The write completes only then,
+    /// because the instance may end right after it.
     passed: oneshot::Receiver<()>,
-    /// Trailers on their way, which are ours to drop if nobody takes them.
+    /// Trailers in transit, which must be dropped here if the reader does not take them.
     fields: Option<u32>,
 }
 
@@ -86,9 +87,9 @@ impl<T: Success> FutureConsumer<Guest> for Truncating<T> {
             if let Some(mut written) = written {
                 written.as_mut().err().into_iter().for_each(truncate);
                 self.fields = written.as_ref().ok().and_then(T::fields);
-                // Who gets nothing takes that for the same.
+                // A reader treats a missing value the same as this one.
                 let says_nothing = written.is_ok() && self.fields.is_none();
-                // It need not want to know.
+                // The reader may have been dropped.
                 let _ = reader.send(written);
                 if says_nothing {
                     return Poll::Ready(Ok(()));
@@ -106,7 +107,7 @@ impl<T: Success> FutureConsumer<Guest> for Truncating<T> {
     }
 }
 
-/// The same future, with a short text.
+/// Wraps a future so that its error message is truncated.
 fn short<T: Success>(
     store: &mut StoreContextMut<'_, Guest>,
     outcome: Outcome<T>,
@@ -120,7 +121,7 @@ fn http(store: StoreContextMut<'_, Guest>) -> Access<'_, Guest, WasiHttp> {
     Access::<_, WasiHttp>::new(store, Guest::http)
 }
 
-/// In the place of all functions of WASI 0.3 that take a future.
+/// Replaces all WASI 0.3 functions that take a future.
 pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let mut types = linker.instance(&format!("wasi:http/types@{WASI3_VERSION}"))?;
     type NewRequest = (Resource<Fields>, Contents, Trailers, Option<Resource<RequestOptions>>);

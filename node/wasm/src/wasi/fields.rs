@@ -16,7 +16,8 @@ use crate::wasi::guest::Guest;
 type Named = (Resource<FieldMap>, String);
 type Valued = (Resource<FieldMap>, String, Vec<Vec<u8>>);
 
-/// Does `change`, and gives back the room of the values that it took out. `tell` makes its error one for the guest, or a trap.
+/// Applies `change` and frees the capacity of removed values. The last argument converts its error into one for the
+/// guest, or a trap.
 pub(crate) fn compacting<'a, T, E, GuestError>(
     guest: &'a mut Guest,
     fields: Resource<FieldMap>,
@@ -38,7 +39,7 @@ pub(crate) fn compacting<'a, T, E, GuestError>(
     Ok((Ok(changed),))
 }
 
-/// In the place of those of WASI 0.2.
+/// Replaces the functions of WASI 0.2.
 pub(crate) fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     use p2::{Host, HostFields};
     let mut types = linker.instance(&format!("wasi:http/types@{WASI_VERSION}"))?;
@@ -60,7 +61,7 @@ pub(crate) fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     })
 }
 
-/// In the place of those of WASI 0.3.
+/// Replaces the functions of WASI 0.3.
 pub(crate) fn add_preview_3(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     use p3::{Host, HostFields};
     let mut types = linker.instance(&format!("wasi:http/types@{WASI3_VERSION}"))?;

@@ -31,35 +31,35 @@ pub(crate) use self::mounts::OpenMounts;
 use crate::resources::descriptors::Slot;
 use crate::wasi::guest::Guest;
 
-/// The files and folders that an instance has opened. A stream keeps one open whose handle is gone.
+/// The files and directories that an instance has opened. A stream may keep one open after its handle is dropped.
 #[derive(Default)]
 pub(crate) struct OpenFiles {
     opened: Vec<(Weak<File>, Slot)>,
-    /// From its first look at them to its end.
+    /// The mounts, held from the instance's first use of them until it ends.
     mounted: Option<Arc<[Mounted]>>,
 }
 
 impl OpenFiles {
-    /// Gives back the slots of those that are closed.
+    /// Releases the slots of closed files.
     pub(crate) fn sweep(&mut self) {
         self.opened.retain(|(file, _)| file.strong_count() > 0);
     }
 }
 
-/// Why a folder is not listed.
+/// Why a directory cannot be listed.
 enum Unlisted {
     NoFolder,
     NoSlot,
 }
 
 impl Guest {
-    /// For one more file or folder.
+    /// Takes a slot for one more file or directory.
     fn slot(&mut self) -> Option<Slot> {
         self.files.sweep();
         self.grants.descriptors.take()
     }
 
-    /// Keeps the slot for as long as the handle's file is open.
+    /// Holds the slot for as long as the handle's file is open.
     fn keep_open(&mut self, handle: &Resource<Descriptor>, slot: Slot) -> wasmtime::Result<()> {
         let file = match self.table.get(handle)? {
             Descriptor::File(file) => &file.file,
@@ -69,7 +69,7 @@ impl Guest {
         Ok(())
     }
 
-    /// New handles of the container's folders, with the paths at which the guest finds them.
+    /// New handles of the container's mounted directories, with their guest paths.
     pub(crate) fn mounted_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
         let mounted = self.files.mounted.insert(self.grants.open_folders()?);
         let handle = |(mounted, mount): (&Mounted, &Mount)| {
@@ -94,7 +94,7 @@ fn add_closing(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     })
 }
 
-/// Puts these functions in the place of wasmtime's own, which must be there and be allowed to be shadowed.
+/// Replaces wasmtime's functions, which must already be defined. The linker must allow shadowing.
 pub(crate) fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let mut types = linker.instance(&format!("wasi:filesystem/types@{WASI_VERSION}"))?;
     add_closing(&mut types)?;
@@ -170,7 +170,7 @@ pub(crate) fn add_preview_3(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
             Unlisted::NoSlot => p3::ErrorCode::Quota,
         });
         let entries = StreamReader::new(&mut store, Entries { listing, end: Some(end) })?;
-        // A stream that the guest drops has ended well.
+        // A stream that the guest drops counts as successful.
         let ended =
             FutureReader::new(&mut store, async { wasmtime::error::Ok(ended.await.unwrap_or(Ok(()))) })?;
         Ok(((entries, ended),))
@@ -204,7 +204,7 @@ async fn open_3(
 /// A listing as a stream of WASI 0.3.
 struct Entries {
     listing: Result<Listing, p3::ErrorCode>,
-    /// Takes the error that ends it.
+    /// Receives the stream's final result.
     end: Option<oneshot::Sender<Result<(), p3::ErrorCode>>>,
 }
 
@@ -234,7 +234,7 @@ impl StreamProducer<Guest> for Entries {
             Err(code) => Err(code.clone()),
         };
         if let Some(sender) = self.end.take() {
-            // The guest need not want to know.
+            // The guest may have dropped the future.
             let _ = sender.send(end);
         }
         Poll::Ready(Ok(StreamResult::Dropped))

@@ -36,16 +36,16 @@ use crate::wasi::sockets::{Open, Sockets};
 /// Handles an instance may hold at once (streams, bodies, header sets, files): each costs the host memory that
 /// the instance's own limit does not count.
 pub(crate) const HANDLES: usize = 10_000;
-/// The same for the tasks, streams and futures of WASI 0.3, each of which takes several.
+/// The same limit for the tasks, streams and futures of WASI 0.3, each of which takes several handles.
 const STREAM_HANDLES: usize = 10 * HANDLES;
-/// Handles that the parts of an instance may hold at once, those of their own resources too. Each part keeps the room for the most
-/// that it had: 2 MiB or so at worst.
+/// Handles that an instance's nested components may hold at once, including those of their own resources. Each retains
+/// the capacity of its peak, about 2 MiB at worst.
 const PART_HANDLES: usize = 100_000;
-/// Bytes a guest may hand to the host in one call; they are copied. Streams take far less at a time.
+/// Maximum bytes that a guest may pass to the host in one call; they are copied. Streams take far less at a time.
 pub(crate) const CALL_BYTES: usize = 16 << 20;
-/// For so long a guest may hand requests and headers to the host before these are counted.
+/// How long a guest may pass requests and headers to the host before they are counted.
 const UNCOUNTED: Duration = Duration::from_millis(2);
-/// Random bytes a guest may ask for in one call.
+/// Maximum random bytes in one call.
 const RANDOM_BYTES: u64 = 1 << 20;
 
 pub(crate) fn permissions(access: Access) -> FsPerms {
@@ -55,7 +55,7 @@ pub(crate) fn permissions(access: Access) -> FsPerms {
     }
 }
 
-/// All that the instances of one container are given; they share it.
+/// The configuration and resources that all instances of one container share.
 pub(crate) struct Grants {
     pub(crate) pod: PodIdentity,
     pub(crate) args: Vec<String>,
@@ -66,27 +66,27 @@ pub(crate) struct Grants {
     /// Whether its artifact uses garbage-collected objects or exceptions.
     pub(crate) has_gc_heap: bool,
     pub(crate) logs: LogSink,
-    /// Tells why requests got no response, those it sent and those it was sent.
+    /// Logs why incoming or outgoing requests got no response.
     pub(crate) log: RuntimeLog,
-    /// Of a command, where there is one.
+    /// A command's standard input, if any.
     pub(crate) input: Option<Arc<Input>>,
     /// Its stores, databases and configuration, if its artifact imports any.
     pub(crate) capabilities: Option<Arc<Capabilities>>,
-    /// Where its command may listen.
+    /// The TCP ports on which a command may listen.
     pub(crate) ports: Arc<[Port]>,
-    /// Where it may take datagrams.
+    /// The UDP ports on which a command may receive.
     pub(crate) datagram_ports: Arc<[DatagramPort]>,
-    /// Made for the first socket.
+    /// Created for the first socket.
     pub(crate) sockets: OnceLock<Box<Sockets>>,
     pub(crate) descriptors: Arc<Quota>,
     pub(crate) outbound: Arc<dyn Outbound>,
     pub(crate) scheduler: Arc<Scheduler>,
-    /// Counts what they use.
+    /// The container's usage counters.
     pub(crate) meter: Arc<Meter>,
 }
 
 impl Grants {
-    /// What every version of WASI gets alike: the standard streams and the limit on random bytes.
+    /// The settings common to all WASI versions: the standard streams and the limit on random bytes.
     pub(crate) fn wasi(self: &Arc<Self>) -> WasiCtxBuilder {
         let mut wasi = WasiCtx::builder();
         if let Some(input) = self.input.as_ref().and_then(Input::take) {
@@ -98,7 +98,7 @@ impl Grants {
         wasi
     }
 
-    /// Fills the folders that no guest has looked for so far.
+    /// Populates the lazily filled mounts that no guest has accessed yet.
     pub(crate) async fn fill_mounts(&self) -> wasmtime::Result<()> {
         for filling in self.mounts.iter().filter_map(|mount| mount.filling.as_ref()) {
             filling.fill().await.map_err(wasmtime::Error::msg)?;
@@ -106,7 +106,7 @@ impl Grants {
         Ok(())
     }
 
-    /// The same for a call of a guest, which cannot be awaited. It happens once in a container's life.
+    /// The blocking version, for a synchronous guest call. It blocks once in a container's life.
     fn fill_mounts_now(self: &Arc<Self>) -> wasmtime::Result<()> {
         let mut fillings = self.mounts.iter().filter_map(|mount| mount.filling.as_ref());
         if fillings.all(LazyFill::is_done) {
@@ -123,17 +123,18 @@ pub(crate) struct Guest {
     pub(crate) grants: Arc<Grants>,
     pub(crate) memory: MemoryLimit,
     pub(crate) table: ResourceTable,
-    /// Its sockets, by their handles.
+    /// Its sockets, by handle.
     pub(crate) open: HashMap<u32, Open>,
-    /// The handle of the socket of each of its streams of datagrams, by the stream's handle.
+    /// Maps the handle of each datagram stream to that of its socket.
     pub(crate) streams: HashMap<u32, u32>,
     pub(crate) files: OpenFiles,
     wasi: WasiCtx,
     http: WasiHttpCtx,
     pub(crate) outgoing: Outgoing,
-    /// When it was last counted what the host holds for it.
+    /// When its host memory was last counted.
     counted_at: Instant,
-    /// The handles that it lost for holding too much. They go with the store: whoever waits for its response must hear of the trap first.
+    /// Handles revoked for exceeding the memory limit. They are dropped with the store, so that the caller sees the
+    /// trap first.
     forfeited: Option<ResourceTable>,
 }
 
@@ -177,8 +178,8 @@ impl Guest {
         store
     }
 
-    /// Fails unless the host may go on holding what it does for the instance. Asked whenever the guest gives way to others: what
-    /// it can hand to the host meanwhile is little.
+    /// Fails if the instance's host memory exceeds its limit. Called at every yield; a guest can pass little to the
+    /// host between two.
     fn check_bounds(&mut self) -> wasmtime::Result<()> {
         self.files.sweep();
         let held = HostMemory::of(&mut self.table);
@@ -198,8 +199,8 @@ impl WasiView for Guest {
 
 impl WasiHttpView for Guest {
     fn http(&mut self) -> WasiHttpCtxView<'_> {
-        // The thread that moves the epoch may be late, and a guest hands over megabytes in a millisecond. Nothing can fail here, so the
-        // guest loses its handles, and the call that wants one is its trap.
+        // The epoch thread may be late, and a guest can pass megabytes in a millisecond. This function cannot fail, so
+        // it revokes the guest's handles, and the next call that needs one traps.
         if self.counted_at.elapsed() > UNCOUNTED && self.check_bounds().is_err() {
             self.forfeited.get_or_insert(std::mem::take(&mut self.table));
             self.table.set_max_capacity(0);
@@ -215,8 +216,8 @@ impl HasData for HasGuest {
     type Data<'a> = &'a mut Guest;
 }
 
-/// In the place of wasmtime's own, which wants all folders open before: every pod has one mounted, every request an
-/// instance of its own, and few of them ever look at a file. A folder that cannot be opened is a trap.
+/// Replaces wasmtime's implementation, which opens all directories in advance: every pod has a mount and every request
+/// its own instance, but few access files. A directory that cannot be opened causes a trap.
 impl preopens::Host for Guest {
     fn get_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
         self.grants.fill_mounts_now()?;
@@ -230,8 +231,8 @@ impl p3::filesystem::preopens::Host for Guest {
     }
 }
 
-/// In the place of wasmtime's own of this version of WASI, which copies the whole environment for every instance and again for every
-/// call. The other functions stay: an instance has no folder to begin in.
+/// Replaces wasmtime's implementation for this WASI version, which copies the whole environment for every instance and
+/// again for every call. The other functions remain: an instance has no initial working directory.
 pub(crate) fn add_environment(linker: &mut Linker<Guest>, version: &str) -> wasmtime::Result<()> {
     let mut interface = linker.instance(&format!("wasi:cli/environment@{version}"))?;
     interface.func_wrap("get-environment", |store, ()| Ok((store.data().grants.env.clone(),)))?;

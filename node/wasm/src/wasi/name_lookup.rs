@@ -14,12 +14,12 @@ use wasmtime_wasi::sockets::WasiSocketsView as _;
 
 use crate::wasi::guest::{Guest, HasGuest};
 
-/// What a name was found to be.
+/// The result of a lookup.
 type Found = Option<Vec<IpAddr>>;
 
-/// Addresses to be handed out.
+/// The addresses to return to the guest.
 enum Addresses {
-    /// Of a host outside, once they are found.
+    /// A lookup of an external host that is in progress.
     Pending(BoxFuture<'static, Found>),
     Left(std::vec::IntoIter<IpAddr>),
 }
@@ -50,7 +50,7 @@ impl Pollable for Addresses {
     }
 }
 
-/// Of a name with its last dot (RFC 1035 §2.3.4).
+/// Maximum length of a name, including its trailing dot (RFC 1035 §2.3.4).
 const NAME_BYTES_MAX: usize = 254;
 
 impl Guest {
@@ -82,7 +82,7 @@ impl ip_name_lookup::Host for Guest {
         network: Resource<Network>,
         name: String,
     ) -> SocketResult<Resource<ResolveAddressStream>> {
-        // The network handle is the right to ask.
+        // The network handle is the capability for lookups.
         self.table.get(&network)?;
         let mut asked = self.resolve(&name);
         let addresses = match (&mut asked).now_or_never() {
@@ -114,8 +114,8 @@ impl ip_name_lookup::HostResolveAddressStream for Guest {
     }
 }
 
-// The bindings name a stream type that only wasmtime can make. A handle is but an index into the table, and every
-// use of these handles is here, so ours stand in for it.
+// The bindings name a stream type that only wasmtime can construct. A handle is just a table index, and all uses of
+// these handles are in this file, so our type can stand in for it.
 fn foreign(stream: Resource<Addresses>) -> Resource<ResolveAddressStream> {
     Resource::new_own(stream.rep())
 }

@@ -30,21 +30,21 @@ use crate::resources::descriptors::Slot;
 use crate::resources::host_memory::{self, BODY_CHUNK_BYTES, BODY_CHUNKS};
 use crate::wasi::guest::Grants;
 
-/// Waited for a response when the guest sets no timeout of its own.
+/// The response timeout if the guest sets none.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Names without a scheme are those of the cluster, where plain HTTP is spoken.
+/// Names without a scheme are cluster names, which use plain HTTP.
 const DEFAULT_SCHEME: Scheme = Scheme::HTTP;
 
-/// A request that is under way, whether or not this is polled, until this is dropped.
+/// A request in flight. It proceeds without being polled, and is cancelled on drop.
 type Sent = BoxFuture<'static, Result<Response<WasiBody>, ErrorCode>>;
 
-/// The answering end of an exchange; nothing is left to do once the response is here.
+/// The completion of an exchange; nothing is left to do once the response has arrived.
 type Exchange = Box<dyn Future<Output = Result<(), Error>> + Send>;
 
-/// One instance's way out.
+/// The outbound HTTP state of one instance.
 pub(crate) struct Outgoing {
     grants: Arc<Grants>,
-    /// Of the request that the instance serves, if it serves one at a time and that is traced.
+    /// The trace of the incoming request, if it is traced and the instance serves one at a time.
     trace: Option<TraceContext>,
 }
 
@@ -66,7 +66,8 @@ impl Outgoing {
     }
 }
 
-/// A request counts as one more for each of these in its head, until it is answered: nothing else bounds what is under way.
+/// Until its response arrives, a request takes one extra descriptor slot for each of these in its head. Nothing else
+/// bounds the memory of requests in flight.
 const HEAD_BYTES: usize = 16 << 10;
 
 fn head_bytes(request: &Request<WasiBody>) -> usize {
@@ -76,9 +77,9 @@ fn head_bytes(request: &Request<WasiBody>) -> usize {
     request.method().as_str().len() + authority + path + host_memory::size(request.headers())
 }
 
-/// Sends a request of a guest of either version of WASI.
+/// Sends a guest's request, for either WASI version.
 fn send(grants: &Arc<Grants>, request: Request<WasiBody>, options: RequestOptions) -> Sent {
-    // Whether it needs a connection is not known here.
+    // Always take a slot, since it is not known here whether a connection is needed.
     let take = || grants.descriptors.take();
     let for_head: Option<Vec<_>> = (0..head_bytes(&request) / HEAD_BYTES).map(|_| take()).collect();
     let Some((slot, for_head)) = take().zip(for_head) else {
@@ -86,15 +87,15 @@ fn send(grants: &Arc<Grants>, request: Request<WasiBody>, options: RequestOption
     };
     let request = request.map(|body| body.map_err(|error| Box::new(error) as BoxError).boxed_unsync());
     let sending = grants.outbound.send(&grants.pod, request);
-    // The two waits are one here: connecting, and the first byte.
+    // The connect and first-byte timeouts are combined into one.
     let timeout = match (options.connect_timeout, options.first_byte_timeout) {
         (Some(connect), Some(first)) => connect.saturating_add(first),
         (_, first) => first.unwrap_or(RESPONSE_TIMEOUT),
     };
     let (began, own, tasks) = (Instant::now(), Arc::clone(grants), Handle::current());
-    // What is asked may be a guest of this process, and one guest cannot run inside the turn of another.
+    // The target may be a guest of this process, and one guest cannot run inside another's time slice.
     let called = grants.scheduler.spawn(&grants.meter.cpu, async move {
-        // The guest gets a code, which says little.
+        // Log the details, since the guest gets only a code.
         let failed = |why: &str, code| {
             own.log.write(&format_args!("an outgoing request failed: {why:.1000}"));
             code
@@ -142,15 +143,15 @@ struct ResponseBody {
     timeout: ReadTimeout,
 }
 
-/// How long a guest waits for the next piece of a body: its `between-bytes-timeout`.
+/// The guest's `between-bytes-timeout` for the next chunk of a body.
 struct ReadTimeout {
     time: Option<Duration>,
-    /// Of the wait that is under way. The time in which the guest does not read is no part of it.
+    /// The timer of the current wait. Time in which the guest is not reading does not count.
     end: Option<Pin<Box<Sleep>>>,
 }
 
 impl ReadTimeout {
-    /// What the body gave, or an error if it has given nothing for too long.
+    /// Returns `polled`, or an error if the body has been pending for too long.
     fn wait<T>(&mut self, polled: Poll<T>, cx: &mut Context<'_>) -> Poll<Result<T, Error>> {
         let Some(time) = self.time.filter(|_| polled.is_pending()) else {
             self.end = None;
@@ -186,8 +187,8 @@ impl http_body::Body for ResponseBody {
     }
 }
 
-/// The body as it can be read in the turn of a guest. One whose length is known is not written by a guest that still
-/// runs; any other gets a task that runs its guest, one frame ahead of the reader.
+/// Makes a body safe to read within a guest's time slice. A body of known length has no running guest behind it; any
+/// other gets a task that runs its guest, one frame ahead of the reader.
 fn in_own_task(mut body: Body, tasks: &Handle) -> Body {
     if body.size_hint().exact().is_some() {
         return body;
@@ -207,7 +208,7 @@ fn in_own_task(mut body: Body, tasks: &Handle) -> Body {
     StreamBody::new(frames).boxed_unsync()
 }
 
-/// As the guest is told of it.
+/// Converts an error to the guest's error code.
 fn error_code(error: &OutboundError) -> ErrorCode {
     match error {
         OutboundError::BadRequest(_) => ErrorCode::HttpRequestUriInvalid,

@@ -20,18 +20,18 @@ use wasmtime_wasi::p2::{OutputStream, Pollable, StreamError, StreamResult};
 
 use crate::wasi::guest::Grants;
 
-/// Granted to a write at most, so that what waits of one guest stays small.
+/// The most that one write is granted, which keeps a guest's pending output small.
 const WRITE_BYTES: usize = 64 * 1024;
-/// Of writes that wait, in all handles of a stream. Nothing but this holds a guest to what it was granted.
+/// The limit on pending writes across all handles of a stream. It is the only enforcement of the granted size.
 const WAITING_BYTES_MAX: usize = 16 * WRITE_BYTES;
 
-/// What the handles of one stream share.
+/// The state that the handles of one stream share.
 struct Shared {
     writer: Mutex<Writer>,
     waiting_bytes: AtomicUsize,
 }
 
-/// One output stream of one instance. Costs nothing until the guest asks for it.
+/// One output stream of one instance. Allocates nothing until the guest opens it.
 pub(crate) struct Output {
     logs: LogSink,
     stream: Stream,
@@ -78,15 +78,15 @@ impl StdoutStream for Output {
     }
 }
 
-/// What the guest holds.
+/// A guest's handle to the stream.
 struct Handle {
     logs: LogSink,
     shared: Arc<Shared>,
-    /// Of a write that was granted more room than the log had when it came, because another wrote meanwhile.
+    /// The unwritten part of a write whose granted space another writer used first.
     rest: Bytes,
-    /// That whole write, which its rest keeps in memory.
+    /// The size of that whole write, which `rest` keeps allocated.
     kept_bytes: usize,
-    /// Being waited for, as an `AsyncWrite`. In a mutex only to be `Sync`.
+    /// The wait for space in the log, for `AsyncWrite`. In a mutex only to be `Sync`.
     room: Option<Mutex<BoxFuture<'static, ()>>>,
 }
 
@@ -105,7 +105,7 @@ impl Handle {
         }
     }
 
-    /// Keeps `bytes` in the place of what it kept. Returns what all handles keep then.
+    /// Replaces the pending write with `bytes`. Returns the pending bytes of all handles.
     fn keep(&mut self, bytes: Bytes) -> usize {
         let waiting = &self.shared.waiting_bytes;
         waiting.fetch_sub(self.kept_bytes, Ordering::Relaxed);

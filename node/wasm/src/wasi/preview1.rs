@@ -22,7 +22,7 @@ use crate::wasi::guest::{CALL_BYTES, Grants, HANDLES};
 
 /// The entry point of a command.
 pub(crate) const START: &str = "_start";
-/// What a module may import from. The functions replaced here have the same signature in both.
+/// The import module names. The functions replaced here have the same signature in both.
 pub(crate) const MODULES: [&str; 2] = ["wasi_snapshot_preview1", "wasi_unstable"];
 /// Bytes in one read or write, as in stock wasmtime. Programs read whole files in one call, and a larger call fails.
 const TRANSFER_BYTES: usize = 128 << 20;
@@ -59,7 +59,7 @@ pub(crate) fn store(engine: &Engine, grants: &Arc<Grants>) -> wasmtime::Result<S
     Ok(store)
 }
 
-/// Runs a command to its end. Whatever its entry point returns is not an exit code.
+/// Runs a command to completion. The entry point's return value is not an exit code.
 pub(crate) async fn run(
     module: &InstancePre<ModuleGuest>,
     store: &mut Store<ModuleGuest>,
@@ -99,7 +99,7 @@ fn enter<'a>(
     Ok((GuestMemory::Unshared(memory), guest))
 }
 
-/// Wasmtime's reads and writes, with [`TRANSFER_BYTES`] in the place of [`CALL_BYTES`].
+/// Wasmtime's reads and writes, with [`TRANSFER_BYTES`] instead of [`CALL_BYTES`].
 fn add_transfers(linker: &mut Linker<ModuleGuest>, module: &str) -> wasmtime::Result<()> {
     macro_rules! forward {
         ($name:ident($($arg:ident),*)) => {

@@ -33,22 +33,22 @@ use self::peers::Peers;
 use crate::resources::descriptors::{Quota, Slot};
 use crate::wasi::guest::{Grants, Guest};
 
-/// Sockets that a container may have open at once. Each needs a descriptor, and one that connects two more for its relay.
+/// Maximum open sockets of a container. Each needs a descriptor, and an outgoing connection two more for its relay.
 const SOCKETS: usize = 512;
 
-/// What the sockets of one container share. Made for its first socket.
+/// The state that a container's sockets share. Created for its first socket.
 pub(crate) struct Sockets {
     ctx: WasiSocketsCtx,
     rules: Arc<Rules>,
     free: Arc<Semaphore>,
     descriptors: Arc<Quota>,
-    /// One for each socket that a listener of WASI 0.3 has accepted, until the guest does something with its handle.
+    /// A permit for each socket that a WASI 0.3 listener has accepted, until the guest first uses its handle.
     accepted: Arc<Mutex<Vec<Permit>>>,
     ended: CancellationToken,
     _end: DropGuard,
 }
 
-/// What they may do.
+/// The addresses that a container's sockets may use.
 struct Rules {
     pod: PodIdentity,
     ports: Arc<[Port]>,
@@ -57,14 +57,14 @@ struct Rules {
     dials: Arc<Dials>,
 }
 
-/// What a socket is for.
+/// TCP or UDP.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Connections,
     Datagrams,
 }
 
-/// Room for one socket.
+/// A permit for one socket.
 struct Permit {
     _socket: OwnedSemaphorePermit,
     _descriptor: Slot,
@@ -73,18 +73,18 @@ struct Permit {
 /// An open socket of a guest.
 #[derive(Default)]
 pub(crate) struct Open {
-    /// Streams of WASI 0.3 share it, which keep the socket open when its handle is gone.
+    /// Shared with WASI 0.3 streams, which keep the socket open after its handle is dropped.
     permit: Option<Arc<Permit>>,
-    /// Where it is connected to, as the guest asked for it.
+    /// The remote address as the guest specified it.
     remote: Option<SocketAddr>,
-    /// The port from which its streams of WASI 0.2 send datagrams.
+    /// The source port of its WASI 0.2 datagram streams.
     port: u16,
-    /// Where `remote` led last, if those streams are connected to a Service or a host outside. The socket itself is not
-    /// connected then: wasmtime cannot connect it anew while it has streams.
+    /// The real address that `remote` last mapped to, if those streams are connected to a Service or an external host.
+    /// The socket itself is then not connected, because wasmtime cannot reconnect it while it has streams.
     behind: Option<SocketAddr>,
     listening: Arc<OnceLock<Listening>>,
     _taking: Option<Receiving>,
-    /// Held by who receives a datagram: each costs this process 64 KiB while it waits.
+    /// Serializes receives, since each pending one costs the host 64 KiB.
     turn: Option<Arc<tokio::sync::Mutex<()>>>,
 }
 
@@ -99,12 +99,12 @@ impl Grants {
         self.sockets.get_or_init(|| Box::new(Sockets::new(self)))
     }
 
-    /// Where a datagram has to be sent that is for `to`, from a socket bound to this port. `last` is where that led
-    /// before, if the socket is connected.
+    /// The real destination of a datagram for `to` from a socket bound to `port`. `last` is the previous result, if the
+    /// socket is connected.
     fn leads(&self, port: u16, to: SocketAddr, last: Option<SocketAddr>) -> Result<SocketAddr, ErrorCode> {
         let rules = &self.sockets().rules;
-        // A client on this machine has an address that would otherwise mean the pod's own. For what is no address,
-        // wasmtime has an error of its own.
+        // A client on this machine has an address that would otherwise mean the pod itself. Wasmtime reports invalid
+        // addresses.
         if is_nowhere(to) || rules.peers().wrote(to) {
             return Ok(to);
         }
@@ -121,13 +121,13 @@ impl Grants {
                 rules.dials.log.write(&format_args!("failed to send a datagram: {error}"));
                 Err(ErrorCode::AccessDenied)
             }
-            // What a network says to who sends to a closed port.
+            // The error that a network gives for a closed port.
             Err(_) => Err(ErrorCode::ConnectionRefused),
         }
     }
 }
 
-/// Whether this is no address that anything can be sent to.
+/// Whether `addr` is not a valid destination.
 fn is_nowhere(addr: SocketAddr) -> bool {
     !addr.is_ipv4() || addr.port() == 0 || addr.ip().is_unspecified() || addr.ip().is_multicast()
 }
@@ -155,10 +155,10 @@ impl Sockets {
     }
 }
 
-/// What wasmtime's answer to "may it?" is.
+/// The result of wasmtime's address check.
 type Allowed = Pin<Box<dyn Future<Output = bool> + Send + Sync>>;
 
-/// Sockets that ask before they do anything.
+/// A socket context that calls `check` before every operation.
 fn context(check: impl Fn(SocketAddr, SocketAddrUse) -> Allowed + Send + Sync + 'static) -> WasiSocketsCtx {
     let mut wasi = WasiCtx::builder();
     wasi.allow_tcp(true).allow_udp(true).socket_addr_check(check);
@@ -178,7 +178,8 @@ impl Rules {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where a guest is bound that wants to be bound there: "all addresses" and "this host" are its pod's address.
+    /// The actual bind address for `wanted`, if it is allowed. The unspecified address and localhost mean the pod's
+    /// address.
     fn bound(&self, kind: Kind, wanted: SocketAddr) -> Option<SocketAddr> {
         let meant = self.pod.meant(wanted);
         let is_own = meant.ip() == self.pod.addr || meant.ip() == IpAddr::from([0, 0, 0, 0]);
@@ -190,7 +191,7 @@ impl Rules {
         (is_own && is_free).then(|| SocketAddr::new(self.pod.addr, meant.port()))
     }
 
-    /// The same, and the container's log says why it is not.
+    /// Like [`Self::bound`], but logs a denial to the container's log.
     fn bind(&self, kind: Kind, wanted: SocketAddr) -> Result<SocketAddr, ErrorCode> {
         self.bound(kind, wanted).ok_or_else(|| {
             self.say_not_bound(kind, wanted);
@@ -223,7 +224,7 @@ impl Rules {
         is_declared
     }
 
-    /// Asked by wasmtime before a socket does anything.
+    /// Called by wasmtime before every socket operation.
     fn check(&self, addr: SocketAddr, used: SocketAddrUse) -> Allowed {
         let allowed = match used {
             SocketAddrUse::TcpAccept => true,
@@ -245,7 +246,7 @@ fn view(guest: &mut Guest) -> WasiSocketsCtxView<'_> {
     guest.sockets()
 }
 
-/// The same handle again: functions of wasmtime take it away.
+/// Borrows a handle again, since wasmtime's functions consume it.
 fn again<T: 'static>(handle: &Resource<T>) -> Resource<T> {
     Resource::new_borrow(handle.rep())
 }
@@ -262,14 +263,15 @@ impl Guest {
         Ok(())
     }
 
-    /// Room for one more socket, if there is some.
+    /// Takes a permit for one more socket, if available.
     fn permit(&mut self) -> Option<Permit> {
         self.files.sweep();
         let socket = self.grants.sockets().free.clone().try_acquire_owned().ok()?;
         Some(Permit { _socket: socket, _descriptor: self.grants.descriptors.take()? })
     }
 
-    /// Notes that a socket listens. Not before the kernel has agreed: another program may have the port.
+    /// Records that a socket listens. Call it only after the kernel's `listen` succeeded, since another program may
+    /// have the port.
     fn listens(&self, socket: u32, addr: SocketAddr) {
         if let Some((open, port)) = self.open.get(&socket).zip(self.grants.sockets().rules.port(addr.port()))
         {
@@ -277,7 +279,8 @@ impl Guest {
         }
     }
 
-    /// Notes that a socket is bound: the container's own may send to it, and others where the port is declared.
+    /// Records that a UDP socket is bound. The container's own sockets may send to it, and others too if the port is
+    /// declared.
     fn takes_datagrams(&mut self, socket: u32, addr: SocketAddr) {
         let rules = &self.grants.sockets().rules;
         rules.peers().hears(addr);
@@ -288,7 +291,7 @@ impl Guest {
     }
 }
 
-/// Puts the functions that differ in the place of wasmtime's own, which must be there and be allowed to be shadowed.
+/// Replaces those of wasmtime's functions that differ, which must already be defined. The linker must allow shadowing.
 pub(crate) fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     tcp::add_to_linker(linker)?;
     udp::add_to_linker(linker)

@@ -1,6 +1,6 @@
 //! A line discipline for guests: turns keystrokes into lines and echo. WASI cannot change terminal modes, so it is always line-buffered.
 
-/// A longer line takes no more keys, as in the kernel's terminals.
+/// Maximum line length; further keys are ignored, as in the kernel's terminals.
 const LINE_BYTES: usize = 4096;
 
 const INTERRUPT: u8 = 0x03;
@@ -16,28 +16,28 @@ pub(crate) struct Terminal {
     line: Vec<u8>,
 }
 
-/// What came of some keys.
+/// The result of processing some keys.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Typed {
-    /// For the guest: whole lines, and what was typed before ctrl-d.
+    /// Input for the guest: complete lines, and text that was typed before Ctrl-D.
     pub(crate) lines: Vec<u8>,
-    /// For the person's eyes.
+    /// The echo for the user.
     pub(crate) shown: Vec<u8>,
-    /// What comes next, if anything but more keys.
+    /// The control action that ended the processing, if any.
     pub(crate) then: Option<Then>,
 }
 
-/// What a key may do beside being typed. The keys after it count for nothing.
+/// The action of a control key. The keys after it are discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Then {
-    /// Ctrl-d on an empty line: there is no more input.
+    /// Ctrl-D on an empty line: end of input.
     End,
-    /// Ctrl-c: the guest shall end.
+    /// Ctrl-C: terminate the guest.
     Interrupt,
 }
 
 impl Terminal {
-    /// Takes keys.
+    /// Processes keystrokes.
     pub(crate) fn press(&mut self, keys: &[u8]) -> Typed {
         let mut typed = Typed::default();
         for key in keys {
@@ -81,7 +81,7 @@ impl Terminal {
         None
     }
 
-    /// Takes back the last character, however many bytes it has.
+    /// Erases the last character, which may have several bytes.
     fn erase(&mut self, typed: &mut Typed) {
         let goes_on = |byte: u8| byte & 0xc0 == 0x80;
         while self.line.pop_if(|byte| goes_on(*byte)).is_some() {}
@@ -93,13 +93,13 @@ impl Terminal {
     }
 }
 
-/// What a guest writes, as a terminal wants it: each line begins at the left.
+/// Converts a guest's output for a terminal, ending each line with CRLF.
 pub(crate) fn shown(output: &[u8]) -> Vec<u8> {
     let mut shown = Vec::with_capacity(output.len() + output.len() / 32);
     for piece in output.split_inclusive(|byte| *byte == b'\n') {
         match piece.strip_suffix(b"\n") {
             Some(line) => {
-                // What was typed has its line ends already.
+                // Echoed input already ends with CRLF.
                 shown.extend_from_slice(line.strip_suffix(b"\r").unwrap_or(line));
                 shown.extend_from_slice(b"\r\n");
             }

@@ -19,14 +19,15 @@ use super::sections::{
     IndexCounts, encoded, is_debug_information, length, sections, with_entries, with_modules,
 };
 
-/// Bytes of a piece: some tens of microseconds where the kernel has to find each page first.
+/// The chunk size in bytes. A chunk takes tens of microseconds if every page faults.
 const PIECE: u32 = 64 << 10;
-/// Bytes that code may be behind its place and still have its source lines: those of the next instruction or two at worst.
+/// The largest shift of code, in bytes, at which debug info is retained. At worst it then names the line of the next
+/// instruction or two.
 const BEHIND_MAX: usize = 8;
 const CALL: u8 = 0x10;
 const NOP: u8 = 0x01;
 
-/// The component or core module with such calls and checks; `None` if it needs none.
+/// Rewrites a component or core module with these calls and checks; `None` if it needs none.
 pub(crate) fn make_interruptible(binary: &[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError> {
     if Parser::is_core_wasm(binary) { in_module(binary) } else { with_modules(binary, in_module) }
 }
@@ -55,7 +56,7 @@ fn in_module(module: &[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError> {
                 with_entries(data, &types.map(|ty| encoded(&ty)).collect::<Vec<_>>())?
             }
             _ if id == SectionId::Code as u8 => written.clone(),
-            // No lines are better than wrong ones.
+            // Missing line numbers are better than wrong ones.
             _ if writer.most_behind > BEHIND_MAX && is_debug_information(id, data)? => continue,
             _ => data.to_vec(),
         };
@@ -64,7 +65,7 @@ fn in_module(module: &[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError> {
     Ok(Some(copy.finish()))
 }
 
-/// One of the three instructions, with the indices that it names.
+/// One of the three bulk instructions, with its indices.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Bulk {
     Fill { memory: u32 },
@@ -73,8 +74,8 @@ enum Bulk {
 }
 
 impl Bulk {
-    /// `None` for other instructions, and if the one before says that the length is small: the compiler is quickest with those as
-    /// they are.
+    /// `None` for other instructions, and when the previous instruction pushes a small constant length: the compiler
+    /// optimizes those best unchanged.
     fn of(operator: &Operator<'_>, before: &Operator<'_>) -> Option<Self> {
         let bulk = match *operator {
             Operator::MemoryFill { mem } => Self::Fill { memory: mem },
@@ -105,7 +106,7 @@ impl Bulk {
     }
 }
 
-/// The functions that a code section needs, in the order in which they follow its own.
+/// The replacement functions that a code section needs, in the order in which they are appended.
 fn functions_for(
     code: &[u8],
     census: &IndexCounts,
@@ -127,7 +128,7 @@ fn functions_for(
     Ok(functions)
 }
 
-/// The function that is called in the place of an instruction, with the same operands: where to, from where or what, how many.
+/// The function that replaces a bulk instruction. It takes the same operands: destination, source or value, and length.
 struct Replacement {
     bulk: Bulk,
     widths: [bool; 3],
@@ -137,13 +138,13 @@ struct Replacement {
 #[derive(Clone, Copy)]
 enum Part {
     First,
-    /// The piece that has just been taken from its end.
+    /// The chunk that was just split off the end.
     Last,
     All,
 }
 
 impl Replacement {
-    /// Its locals: the operands once more, each in 64 bits.
+    /// Its locals: 64-bit copies of the operands.
     const TO: u32 = 3;
     const FROM: u32 = 4;
     const LEFT: u32 = 5;
@@ -164,7 +165,7 @@ impl Replacement {
             }
             code.local_set(Self::TO + operand);
         }
-        // Left for the rest: all of it if that is little, or reaches beyond all addresses and so traps at once.
+        // Skip the loops if the length is small, or if it overflows the address space and so traps at once.
         code.block(BlockType::Empty);
         Self::is_much_left(code).i32_eqz().br_if(0);
         for (address, is_wide) in self.addresses() {
@@ -173,7 +174,7 @@ impl Replacement {
             code.i64_const(last).local_get(address).i64_sub().i64_gt_u().br_if(0);
         }
         if matches!(self.bulk, Bulk::Copy { .. }) {
-            // From the end, or what is still to be copied might be written over.
+            // Copy backwards, so that an overlapping source is not overwritten.
             code.local_get(Self::TO).local_get(Self::FROM).i64_gt_u().if_(BlockType::Empty);
             code.loop_(BlockType::Empty);
             Self::add(code, Self::LEFT, -i64::from(PIECE));
@@ -190,13 +191,13 @@ impl Replacement {
         function
     }
 
-    /// The locals that move on with each piece, and whether their operands have 64 bits.
+    /// The address locals that advance with each chunk, and whether their operands have 64 bits.
     fn addresses(&self) -> impl Iterator<Item = (u32, bool)> {
         let count = if matches!(self.bulk, Bulk::Fill { .. }) { 1 } else { 2 };
         [Self::TO, Self::FROM].into_iter().zip(self.widths).take(count)
     }
 
-    /// The instruction itself, for a part of what is left.
+    /// Emits the original instruction for a part of the remaining range.
     fn apply(&self, code: &mut InstructionSink<'_>, part: Part) {
         for (local, is_wide) in (Self::TO..).zip(self.widths) {
             match (part, local) {
@@ -220,12 +221,12 @@ impl Replacement {
     }
 }
 
-/// Writes a code section anew, with each instruction at its place if that can be.
+/// Rewrites a code section, preserving each instruction's offset where possible.
 struct Writer<'a> {
     functions: &'a BTreeMap<Bulk, Replacement>,
     /// How many functions the module imports.
     imported: u32,
-    /// Bytes by which what is written next comes later than it did.
+    /// How many bytes later than in the original the next output is placed.
     behind: usize,
     most_behind: usize,
 }
@@ -238,7 +239,7 @@ impl Writer<'_> {
         for body in bodies {
             let body = body?;
             let changed = self.body(&body)?;
-            // What its size could give back would be given too late: it comes first.
+            // The size precedes the body, so its padding cannot absorb a shift within the body.
             let behind = std::mem::take(&mut self.behind);
             self.number(&mut copy, length(changed.iter()), body.range().start - read);
             self.behind += behind;
@@ -259,7 +260,7 @@ impl Writer<'_> {
             let (at, end) = (at - begin, operators.original_position() - begin);
             let has_check = places.pop_if(|place| *place == begin + end).is_some();
             self.behind += if has_check { CHECK.len() } else { 0 };
-            // An opcode, its number, and where what they replace ends.
+            // The new opcode, its immediate, and the end of the bytes that they replace.
             let anew = match operator {
                 Operator::Call { function_index: index }
                 | Operator::CallIndirect { type_index: index, .. }
@@ -290,8 +291,8 @@ impl Writer<'_> {
         Ok(copy)
     }
 
-    /// Writes a number where there was `room` for so many bytes; in fewer if code is behind. No number has more than five, and
-    /// only an instruction had more room.
+    /// Writes a LEB128 number into `room` bytes, or fewer to make up for a shift. A number has at most five bytes; only
+    /// an instruction has more room, which is filled with `nop`.
     fn number(&mut self, copy: &mut Vec<u8>, number: u32, room: usize) {
         let bytes = encoded(&number).len().max(room.saturating_sub(self.behind));
         let digits = bytes.min(5);

@@ -11,20 +11,20 @@ use wasmparser::{BinaryReaderError, Catch, FunctionBody, Operator};
 /// `loop end`.
 pub(super) const CHECK: [u8; 3] = [0x03, 0x40, 0x0b];
 
-/// What may follow a call until its function returns, in plain instructions: a stack holds some 16,000 frames.
+/// The maximum cost between a call and the function's return, in plain instructions. A stack holds about 16,000 frames.
 const TAIL: u32 = 64;
-/// The cost of an access to memory. The kernel may have to find the page first, which is too much for a tail.
+/// The cost of a memory access. It may cause a page fault, which is too slow for a tail.
 const ACCESS: u32 = TAIL + 1;
-/// What may follow any place: some milliseconds if each access is to a new page.
+/// The maximum cost between two checks: a few milliseconds if every access faults.
 const ROW: u32 = 2048 * ACCESS;
-/// The cost of what the host may have to do. A row has one of them.
+/// The cost of an instruction that may call the host. A row contains at most one.
 const HOST: u32 = ROW / 2;
 
-/// The most that can run from a place on without a check.
+/// The highest cost that can run from a position without a check.
 #[derive(Clone, Copy, Default)]
 struct Ahead {
     row: u32,
-    /// Of the ways that leave the function; `None` if all meet a check before.
+    /// The highest cost of the paths that leave the function; `None` if all reach a check first.
     tail: Option<u32>,
 }
 
@@ -44,9 +44,9 @@ impl Ahead {
 /// A block whose end has been read.
 #[derive(Clone, Copy, Default)]
 struct Label {
-    /// Of a branch to it.
+    /// The cost after a branch to this label.
     branch: Ahead,
-    /// Of an `if` whose condition does not hold.
+    /// The cost after an `if` whose condition is false.
     otherwise: Ahead,
 }
 
@@ -63,11 +63,11 @@ struct Step<'a> {
     cost: u32,
     /// The block that it ends.
     ends: Option<Block>,
-    /// The offset of the next one.
+    /// The offset of the next instruction.
     end: usize,
 }
 
-/// The offsets at which checks belong, the last first. The module imports so many functions.
+/// The offsets at which to insert checks, in descending order. `imported` is the number of imported functions.
 pub(super) fn places(body: &FunctionBody<'_>, imported: u32) -> Result<Vec<usize>, BinaryReaderError> {
     let (mut places, mut labels, mut ahead) = (Vec::new(), Vec::new(), Ahead::LEAVES);
     for step in steps(body, imported)?.iter().rev() {
@@ -133,13 +133,14 @@ fn cost(operator: &Operator<'_>, opcode: u8, imported: u32) -> u32 {
         | Operator::ThrowRef
         | Operator::MemoryGrow { .. }
         | Operator::TableGrow { .. } => HOST,
-        // Tables, loads and stores, `ref.func`, and all with a prefix. The engine checks by itself before it fills or copies much.
+        // Table accesses, loads and stores, `ref.func`, and all prefixed opcodes. The engine itself checks before a
+        // large fill or copy.
         _ if matches!(opcode, 0x25..=0x3e | 0xd2 | 0xfb..) => ACCESS,
         _ => 1,
     }
 }
 
-/// What is ahead of an instruction, but for its own cost. Nothing here fails on code that is not valid: the compiler refuses that.
+/// The cost ahead of an instruction, excluding its own. Invalid code causes no failure here; the compiler rejects it.
 fn before(step: &Step<'_>, after: Ahead, labels: &mut Vec<Label>) -> Result<Ahead, BinaryReaderError> {
     let to = |depth: u32| labels.iter().rev().nth(depth as usize).copied().unwrap_or_default().branch;
     Ok(match &step.operator {

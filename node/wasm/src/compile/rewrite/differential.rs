@@ -16,9 +16,9 @@ use wasmtime::{
 use super::make_interruptible;
 use crate::engine::{Abi, engine};
 
-/// Modules that the rewriting changed and that are compared, at least.
+/// The minimum number of rewritten modules to compare.
 const MODULES: usize = 300;
-/// Every numeric parameter gets each of these. The last is more than one piece of a bulk instruction.
+/// Every numeric parameter gets each of these. The last is larger than one chunk of a bulk instruction.
 const ARGUMENTS: [i32; 3] = [0, 7, 70_000];
 
 fn generate(seed: u64) -> Option<Vec<u8>> {

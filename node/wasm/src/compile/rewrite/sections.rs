@@ -6,10 +6,10 @@ use wasmparser::{
     MemoryType, TypeRef, TypeSectionReader,
 };
 
-/// What comes before the first section: the magic number and the version.
+/// The size of the magic number and version that precede the first section.
 const PREAMBLE_BYTES: usize = 8;
 
-/// Makes another module of one; `None` leaves it as it is.
+/// Transforms a module; `None` means unchanged.
 type Change = fn(&[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError>;
 
 /// The component with each of its modules changed; `None` if none was. It must have passed
@@ -28,12 +28,12 @@ pub(super) fn with_modules(component: &[u8], change: Change) -> Result<Option<Ve
     Ok(has_changed.then(|| copy.finish()))
 }
 
-/// What has to be known of a module to add to it: how many there are of each, imported ones too.
+/// The sizes of a module's index spaces, including imports, as needed to append to them.
 #[derive(Default)]
 pub(super) struct IndexCounts {
     pub(super) types: u32,
     pub(super) functions: u32,
-    /// By their indices.
+    /// By index.
     pub(super) memories: Vec<MemoryType>,
 }
 
@@ -42,7 +42,7 @@ impl IndexCounts {
         let mut census = Self::default();
         for (id, data) in sections {
             let mut reader = BinaryReader::new(data, 0);
-            // An entry has a byte at least, so what a section claims beyond that cannot make a count overflow.
+            // An entry takes at least one byte, so capping the declared count at the section's size prevents overflow.
             let most = length(data.iter());
             match *id {
                 id if id == SectionId::Type as u8 => {
@@ -72,7 +72,7 @@ impl IndexCounts {
     }
 }
 
-/// Whether a section of a module is one of those that say where its source lines are.
+/// Whether a module's section is DWARF debug info.
 pub(super) fn is_debug_information(id: u8, data: &[u8]) -> Result<bool, BinaryReaderError> {
     Ok(id == SectionId::Custom as u8
         && CustomSectionReader::new(BinaryReader::new(data, 0))?.name().starts_with(".debug_"))
@@ -90,14 +90,14 @@ pub(crate) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>, BinaryReaderEr
     Ok(sections)
 }
 
-/// A section with more entries at its end: their count comes first.
+/// Appends entries to a section and updates its leading count.
 pub(super) fn with_entries(section: &[u8], entries: &[Vec<u8>]) -> Result<Vec<u8>, BinaryReaderError> {
     let mut reader = BinaryReader::new(section, 0);
     let count = reader.read_var_u32()?.saturating_add(length(entries.iter()));
     Ok([&encoded(&count), &section[reader.current_position()..], &entries.concat()].concat())
 }
 
-/// As many as there are, as WebAssembly counts.
+/// The length as a WebAssembly count.
 pub(super) fn length(of: impl ExactSizeIterator) -> u32 {
     u32::try_from(of.len()).expect("a module counts in 32 bits")
 }

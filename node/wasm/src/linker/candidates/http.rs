@@ -64,7 +64,7 @@ struct Timeouts {
     between_bytes: Option<u32>,
 }
 
-/// These functions could not fail. Headers that only the host may set are left out, and any other error is a trap.
+/// These functions could not fail in the release candidate. Forbidden headers are skipped, and any other error traps.
 fn infallible((result,): (Result<(), HeaderError>,)) -> wasmtime::Result<()> {
     match result {
         Ok(()) | Err(HeaderError::Forbidden) => Ok(()),
@@ -124,7 +124,7 @@ pub(super) fn october_types(types: Interface<'_, '_>) -> wasmtime::Result<()> {
             let http = &mut store.data_mut().http();
             let headers = HostFields::clone(http, headers)?;
             let request = HostOutgoingRequest::new(http, headers)?;
-            // Whatever is invalid is reported when the request is sent.
+            // Invalid values are reported when the request is sent.
             let made = http.table.get_mut(&request)?;
             (made.method, made.path_with_query, made.scheme, made.authority) =
                 (method, path, scheme, authority);

@@ -14,7 +14,7 @@ use nix::sys::resource::{UsageWho, getrusage};
 
 use crate::resources::meter::Meter;
 
-/// So much is an instance's own affair, like its stack. Guests of Rust and C begin with less, and are not looked at.
+/// Writes up to this are not charged, like the stack. Rust and C guests start with less and are not measured.
 const OWN_BYTES: usize = 2 << 20;
 
 /// The instances of a container have written more than its limit.
@@ -26,18 +26,18 @@ pub(crate) struct DirtyPagesExceeded;
 pub(crate) struct DirtyPages {
     meter: Arc<Meter>,
     limit: usize,
-    /// What it began with, and what it has grown by.
+    /// The initial size, and the growth since.
     first: AtomicUsize,
     grown: AtomicUsize,
-    /// The pages that the kernel had to find in its turns.
+    /// The bytes of the pages that faulted during its time slices.
     touched: AtomicUsize,
-    /// What its container has been told of.
+    /// The bytes charged to the container so far.
     told: AtomicUsize,
-    /// Whether it waits for room to grow.
+    /// Whether it is waiting for memory to grow.
     waits: AtomicBool,
 }
 
-/// An instance that waits: what it has written does not come back by itself.
+/// Marks an instance as waiting. Its written pages are not released while it waits.
 pub(super) struct Waiting<'a>(&'a DirtyPages);
 
 impl DirtyPages {
@@ -50,7 +50,7 @@ impl DirtyPages {
         self.meter.resized_memory_limit().unwrap_or(self.limit)
     }
 
-    /// Notes the size of the instance.
+    /// Records the size of the instance.
     pub(super) fn resize(&self, first: usize, grown: usize) {
         self.first.store(first, Relaxed);
         self.grown.store(grown, Relaxed);
@@ -59,7 +59,7 @@ impl DirtyPages {
         }
     }
 
-    /// Runs the instance, and gives it up after the turn in which it took its container beyond the limit.
+    /// Runs the instance, and fails it after a time slice that takes its container over the limit.
     pub(crate) async fn watch<T>(
         account: Option<Arc<Self>>,
         guest: impl Future<Output = wasmtime::Result<T>>,
@@ -80,26 +80,28 @@ impl DirtyPages {
         poll_fn(turn).await
     }
 
-    /// Whether it is one of several that have written most of their limit. A count only rises, so who lives long must go in time.
+    /// Whether this is one of several instances that together have written most of the limit. The count only rises, so
+    /// long-lived instances must be retired early.
     pub(super) fn should_retire(&self) -> bool {
         let (own, all) = (self.told.load(Relaxed), self.meter.growth.written());
         0 < own && own < all && all > self.current_limit() / 4 * 3
     }
 
-    /// Counts it among those that wait, until that is dropped.
+    /// Counts the instance as waiting until the guard is dropped.
     pub(super) fn waiting(&self) -> Waiting<'_> {
         self.waits.store(true, Relaxed);
         self.meter.growth.stuck_written.fetch_add(self.told.load(Relaxed), SeqCst);
         Waiting(self)
     }
 
-    /// False if the container has no room for it. What the instance has grown by is counted already, written or not.
+    /// Charges faulted bytes; returns false if the container exceeds its limit. Growth is already charged, written or
+    /// not.
     fn touch(&self, bytes: usize) -> bool {
         let touched = self.touched.fetch_add(bytes, Relaxed) + bytes;
         let of_first = touched.saturating_sub(self.grown.load(Relaxed)).min(self.first.load(Relaxed));
         let counts = of_first.saturating_sub(OWN_BYTES);
         let more = counts.saturating_sub(self.told.fetch_max(counts, Relaxed));
-        // The turn in which it began to wait is counted afterwards.
+        // The time slice in which it started waiting is charged afterwards.
         if self.waits.load(Relaxed) {
             self.meter.growth.stuck_written.fetch_add(more, SeqCst);
         }
@@ -120,7 +122,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Page faults of this thread so far. Each is one page: the runtime has turned huge ones off.
+/// This thread's page faults so far. Each is one page, since the runtime disables huge pages.
 fn faults() -> usize {
     let usage = getrusage(UsageWho::RUSAGE_THREAD);
     let count = usage.map_or(0, |usage| usage.minor_page_faults() + usage.major_page_faults());
@@ -135,7 +137,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Of one container with a limit of 32 MiB, each begun with 20.
+    /// Instances of one container with a limit of 32 MiB, each with an initial 20 MiB.
     fn instances<const N: usize>() -> [DirtyPages; N] {
         let meter = Arc::<Meter>::default();
         [(); N].map(|()| DirtyPages::new(meter.clone(), 32 * MIB)).map(|instance| {

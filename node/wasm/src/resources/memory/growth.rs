@@ -14,28 +14,28 @@ use crate::resources::pool::ACQUIRE_TIMEOUT;
 #[derive(Default)]
 pub(crate) struct Growth {
     all: AtomicUsize,
-    /// The part of instances that wait for more: it does not come back by itself.
+    /// The growth of instances that are waiting for more, which is not released while they wait.
     stuck: AtomicUsize,
-    /// Of the memory that they began with.
+    /// The written part of the instances' initial memory.
     written: AtomicUsize,
-    /// The part of that of instances that wait.
+    /// The part of `written` that belongs to waiting instances.
     pub(super) stuck_written: AtomicUsize,
-    /// Whether what they began with is large enough to be looked at.
+    /// Whether the initial memory is large enough to track writes to it.
     pub(super) begins_large: AtomicBool,
     freed: Notify,
 }
 
 impl Growth {
-    /// Adds `bytes` for an instance that began with `first`, if the container is then within `limit`. All that one instance
-    /// begins with counts, or what all have written if that is more.
+    /// Adds `bytes` for an instance with initial size `first`, if the container stays within `limit`. Initial memory
+    /// counts as `first`, or as the writes of all instances if that is more.
     pub(super) fn try_add(&self, bytes: usize, limit: usize, first: usize) -> bool {
         let room = limit.saturating_sub(first.max(self.written()));
         let added = |all: usize| all.checked_add(bytes).filter(|all| *all <= room);
         self.all.fetch_update(Ordering::SeqCst, Ordering::SeqCst, added).is_ok()
     }
 
-    /// The same for an instance that has `own` and what it has `written`, which waits for others to end. False after [`ACQUIRE_TIMEOUT`], and at
-    /// once if it would wait for those that wait themselves. Cancel-safe.
+    /// Like [`Self::try_add`], but waits for other instances to end. `own` and `written` are this instance's usage.
+    /// Returns false after [`ACQUIRE_TIMEOUT`], or at once if it needs memory that waiting instances hold. Cancel-safe.
     pub(super) async fn add(
         &self,
         bytes: usize,
@@ -60,7 +60,7 @@ impl Growth {
         stuck.saturating_add(bytes) <= room && tokio::time::timeout(ACQUIRE_TIMEOUT, added).await.is_ok()
     }
 
-    /// Adds what has been written already. False if the container is beyond `limit` with it.
+    /// Adds bytes that are already written. Returns false if the container then exceeds `limit`.
     pub(super) fn write(&self, bytes: usize, limit: usize) -> bool {
         let written = self.written.fetch_add(bytes, Ordering::SeqCst) + bytes;
         written.saturating_add(self.all.load(Ordering::SeqCst)) <= limit
@@ -86,7 +86,7 @@ impl Growth {
     }
 }
 
-/// The part of one that waits, also if it gives up by being dropped.
+/// Subtracts a waiting instance's part on drop, including on cancellation.
 struct Stuck<'a>(&'a AtomicUsize, usize);
 
 impl Drop for Stuck<'_> {

@@ -12,18 +12,18 @@ use rustix::io::Errno;
 
 use crate::resources::descriptors::Slot;
 
-/// Names that are read at a time, and then held until the guest takes them.
+/// The number of names that are read at once and buffered for the guest.
 const BATCH: usize = 64;
 
-/// A name and what it is. One that is no UTF-8 is an error, after which the others still come.
+/// A name and its file type. A name that is not UTF-8 is an error, after which the listing continues.
 type Entry = io::Result<(String, FileType)>;
 
-/// All but `.` and `..`, in the order of the file system. Reads nothing until it is asked.
+/// All entries except `.` and `..`, in file system order. Reads nothing until it is polled.
 pub(crate) struct Listing(BoxStream<'static, Entry>);
 
 struct Reader {
     folder: Arc<File>,
-    /// The folder once more, as each listing has a position of its own.
+    /// The directory, reopened because each listing needs its own position.
     names: Option<Dir>,
     has_ended: bool,
     _slot: Slot,
@@ -36,7 +36,7 @@ impl Listing {
             if reader.has_ended {
                 return None;
             }
-            // It fails only when the runtime ends.
+            // This fails only when the runtime shuts down.
             tokio::task::spawn_blocking(move || (stream::iter(reader.batch()), reader)).await.ok()
         });
         Self(batches.flatten().fuse().boxed())
@@ -52,7 +52,7 @@ impl Stream for Listing {
 }
 
 impl Reader {
-    /// Blocks on the disk.
+    /// Does blocking disk I/O.
     fn batch(&mut self) -> Vec<Entry> {
         let mut batch = Vec::new();
         if let Err(error) = self.read(&mut batch) {
@@ -85,7 +85,7 @@ impl Reader {
     }
 }
 
-/// Some file systems do not say it with the name.
+/// The entry's type. Some file systems omit it from directory entries.
 fn kind(folder: &File, entry: &DirEntry) -> FileType {
     match entry.file_type() {
         FileType::Unknown => rustix::fs::statat(folder, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)

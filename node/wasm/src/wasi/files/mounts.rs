@@ -10,23 +10,23 @@ use wasmtime_wasi::filesystem::{Dir, OpenMode};
 use crate::resources::descriptors::Slot;
 use crate::wasi::guest::{Grants, permissions};
 
-/// Those of one container, while an instance holds them.
+/// The open mounts of one container, while an instance holds them.
 #[derive(Default)]
 pub(crate) struct OpenMounts(Mutex<Option<Weak<[Mounted]>>>);
 
-/// One that is open.
+/// An open mount.
 pub(super) struct Mounted {
     pub(super) dir: Dir,
     _slot: Slot,
 }
 
 impl Grants {
-    /// Fails when one cannot be opened.
+    /// Fails if a mount cannot be opened.
     pub(crate) fn check_mounts(&self) -> wasmtime::Result<()> {
         self.mounts.iter().try_for_each(|mount| open(mount).map(drop))
     }
 
-    /// In the order of the mounts. Fails when one cannot be opened.
+    /// Opens the mounts, in order. Fails if one cannot be opened.
     pub(super) fn open_folders(&self) -> wasmtime::Result<Arc<[Mounted]>> {
         let mut shared = self.open_mounts.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(mounted) = shared.as_ref().and_then(Weak::upgrade) {
@@ -50,6 +50,6 @@ fn open(mount: &Mount) -> wasmtime::Result<Dir> {
         Access::ReadOnly => OpenMode::READ,
         Access::ReadWrite => OpenMode::READ | OpenMode::WRITE,
     };
-    // What is done in it must not block the thread that asks.
+    // Operations on it must not block the calling thread.
     Ok(Dir::new(folder.into(), permissions(mount.access), mode, false))
 }

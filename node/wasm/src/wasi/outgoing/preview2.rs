@@ -18,10 +18,10 @@ use wasmtime_wasi_http::{FieldMap, RequestOptions, WasiBody, WasiHttpView as _};
 use super::{DEFAULT_SCHEME, Sent};
 use crate::wasi::guest::Guest;
 
-/// A `future-incoming-response`. Dropped, it gives its request up.
+/// A `future-incoming-response`. Dropping it cancels the request.
 pub(crate) struct Awaited(MaybeDone<Sent>);
 
-/// What its `get` says: nothing while there is no outcome, and `Err(())` once that has been taken.
+/// The result of `get`: `None` while pending, and `Err(())` once the outcome has been taken.
 type Got = Option<Result<Result<Resource<HostIncomingResponse>, ErrorCode>, ()>>;
 
 #[async_trait]
@@ -57,7 +57,7 @@ pub(crate) fn handle(
     request: Resource<HostOutgoingRequest>,
     options: Option<Resource<RequestOptions>>,
 ) -> wasmtime::Result<Result<Resource<Awaited>, ErrorCode>> {
-    // The guest has given both away.
+    // The guest has transferred ownership of both.
     let table = guest.http().table;
     let options = options.map(|options| table.delete(options)).transpose()?;
     let mut request = table.delete(request)?;
@@ -87,7 +87,7 @@ pub(crate) fn get(guest: &mut Guest, awaited: &Resource<Awaited>) -> wasmtime::R
     Ok(Some(Ok(Ok(http.table.push(HostIncomingResponse { status, headers, body })?))))
 }
 
-/// The request that a guest has put together, or what is wrong with it.
+/// Validates and converts a guest's request.
 fn as_http(made: HostOutgoingRequest) -> Result<Request<WasiBody>, ErrorCode> {
     let HostOutgoingRequest { method, scheme, authority, path_with_query, headers, body } = made;
     if promised_bytes(&headers).ok_or(ErrorCode::HttpProtocolError)? > 0 && body.is_none() {
@@ -105,7 +105,7 @@ fn as_http(made: HostOutgoingRequest) -> Result<Request<WasiBody>, ErrorCode> {
     head.body(body.unwrap_or_default()).map_err(|_| ErrorCode::HttpProtocolError)
 }
 
-/// 0 without a `content-length`; `None` if that is anything but one row of digits (RFC 9110 §8.6).
+/// The declared body length: 0 without a `content-length`, `None` unless it is a single number (RFC 9110 §8.6).
 fn promised_bytes(headers: &HeaderMap) -> Option<u64> {
     let mut lengths = headers.get_all(CONTENT_LENGTH).iter();
     match (lengths.next(), lengths.next()) {
@@ -115,7 +115,7 @@ fn promised_bytes(headers: &HeaderMap) -> Option<u64> {
     }
 }
 
-/// `None` if it is not one of HTTP.
+/// `None` for schemes other than HTTP and HTTPS.
 fn spoken(scheme: Option<Scheme>) -> Option<uri::Scheme> {
     match scheme {
         None => Some(DEFAULT_SCHEME),

@@ -24,7 +24,7 @@ const SUCCESS: i32 = Errno::Success as i32;
 /// Mounts follow the standard streams.
 const FIRST_MOUNT: i32 = 3;
 
-/// What one instance has open.
+/// The open descriptors of one instance.
 pub(super) struct Files {
     quota: Arc<Quota>,
     open: HashMap<i32, Open>,

@@ -16,10 +16,10 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Allowed, Sockets};
 use crate::runtime_log::RuntimeLog;
 
-/// A guest that started to connect and then does not go on is forgotten after this.
+/// How long a relay waits for the guest's socket to connect.
 const ACCEPT_TIME: Duration = Duration::from_secs(10);
 
-/// What relays share with the guests they work for. They may outlive the container for a moment, and hold no port of it.
+/// The state that relays share with their guests. Relays may briefly outlive the container, and hold none of its ports.
 pub(super) struct Dials {
     pending: Mutex<HashMap<SocketAddr, Dial>>,
     /// A relay lasts until its far end closes too, which may be long after the guest has dropped its socket.
@@ -27,7 +27,7 @@ pub(super) struct Dials {
     pub(super) log: RuntimeLog,
 }
 
-/// A connection that a guest has dials, kept by the address of its relay.
+/// A guest's pending connection, stored by the address of its relay.
 struct Dial {
     /// Whether the guest may connect to the relay, once that is known.
     allowed: oneshot::Receiver<bool>,
@@ -35,8 +35,8 @@ struct Dial {
 }
 
 impl Sockets {
-    /// Begins a connection to `remote` for a guest's socket that is bound to `near`: the address of the relay to which
-    /// it has to connect.
+    /// Starts a connection to `remote` for a guest's socket that is bound to `near`. Returns the relay address that the
+    /// socket must connect to.
     pub(super) fn dial(
         &self,
         outbound: &dyn Outbound,
@@ -45,7 +45,7 @@ impl Sockets {
     ) -> io::Result<SocketAddr> {
         let (pod, dials, ended) = (&self.rules.pod, self.rules.dials.clone(), self.ended.clone());
         let permit = dials.relays.clone().try_acquire_owned().ok();
-        // Its two ends.
+        // One slot for each end of the relay.
         let slots = self.descriptors.take().zip(self.descriptors.take());
         let permit = permit.zip(slots).ok_or(rustix::io::Errno::MFILE)?;
         let waiting = tokio::net::TcpSocket::new_v4()?;
@@ -72,7 +72,7 @@ impl Dials {
         }
     }
 
-    /// Whether a guest may connect to this relay, once its far end has answered.
+    /// Whether a guest may connect to this relay. Resolves once the destination has been dialed.
     pub(super) fn may_connect(&self, relay: SocketAddr) -> Allowed {
         let dial = self.pending().remove(&relay);
         Box::pin(async move {
@@ -83,7 +83,7 @@ impl Dials {
         })
     }
 
-    /// Gives a connection up whose guest did not get as far as to ask.
+    /// Cancels a connection whose guest failed before the address check.
     pub(super) fn forget(&self, relay: SocketAddr) {
         self.pending().remove(&relay);
     }
@@ -93,7 +93,7 @@ impl Dials {
     }
 }
 
-/// Connects the far end, then takes the guest's connection from `near` and has it carried.
+/// Connects to the destination, then accepts the guest's connection from `near` and relays its traffic.
 async fn relay(
     dials: Arc<Dials>,
     far: BoxFuture<'static, Result<Connected, OutboundError>>,
@@ -109,7 +109,7 @@ async fn relay(
             if is_denied {
                 dials.log.write(&format_args!("failed to connect: {error}"));
             }
-            // The guest's own attempt now finds that nobody listens.
+            // The guest's own connection attempt is now refused.
             drop(relay);
             let _ = allowed.send(!is_denied);
             return;
@@ -117,7 +117,7 @@ async fn relay(
     };
     let Ok(at) = relay.local_addr() else { return };
     let listener = relay.listen(1);
-    // Whoever waits for it may have given up.
+    // The receiver may have been dropped.
     let _ = allowed.send(true);
     let Ok(listener) = listener else { return };
     let accepted = tokio::time::timeout(ACCEPT_TIME, async {
@@ -134,7 +134,7 @@ async fn relay(
         return;
     };
     drop((listener, dials));
-    // It only makes it slower if this fails.
+    // A failure only adds latency.
     let _ = stream.set_nodelay(true);
     carry(Stream::new(stream, Some(traffic))).await;
 }

@@ -3,47 +3,47 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-/// Addresses that are kept. Beyond, the older half is forgotten.
+/// Maximum number of tracked addresses. When it is reached, the older half is evicted.
 const KEPT: usize = 4096;
 
-/// The real addresses of others, and how the container knows them.
+/// Maps the real addresses of peers to the addresses that the container sees.
 #[derive(Default)]
 pub(super) struct Peers {
     known: HashMap<SocketAddr, Peer>,
-    /// Counts what was noted.
+    /// A logical clock that counts updates.
     now: u64,
 }
 
 struct Peer {
-    /// The address that the container sent to, where a Service stands between the two.
+    /// The address that the container sent to, which differs from the real one behind a Service.
     shown: SocketAddr,
-    /// Whether it wrote first, and so may be answered.
+    /// Whether the peer sent first, so that the container may reply.
     wrote: bool,
     noted: u64,
 }
 
 impl Peers {
-    /// The container sends to `shown`, which leads to `real`.
+    /// Records that the container sends to `shown`, which maps to `real`.
     pub(super) fn sends(&mut self, real: SocketAddr, shown: SocketAddr) {
         self.note(real, |_| Peer { shown, wrote: false, noted: 0 });
     }
 
-    /// A datagram came from there.
+    /// Records a datagram from `real`.
     pub(super) fn hears(&mut self, real: SocketAddr) {
         self.note(real, |before| before.unwrap_or(Peer { shown: real, wrote: true, noted: 0 }));
     }
 
-    /// Whether the container may send there: it was told to, or is to answer.
+    /// Whether the container may send to `real`: the proxy chose that address, or this is a reply.
     pub(super) fn may_send(&self, real: SocketAddr) -> bool {
         self.known.contains_key(&real)
     }
 
-    /// Whether whoever is there wrote first.
+    /// Whether the peer at `real` sent first.
     pub(super) fn wrote(&self, real: SocketAddr) -> bool {
         self.known.get(&real).is_some_and(|peer| peer.wrote)
     }
 
-    /// The address as the container knows it.
+    /// The address as the container sees it.
     pub(super) fn shown(&self, real: SocketAddr) -> SocketAddr {
         self.known.get(&real).map_or(real, |peer| peer.shown)
     }
@@ -87,7 +87,7 @@ mod tests {
         for port in 2..=u16::try_from(KEPT).unwrap() {
             peers.hears(addr(port));
         }
-        // Heard of again, it is young.
+        // Another datagram refreshes the entry.
         peers.hears(addr(1));
         peers.hears(addr(60_000));
         assert!(peers.wrote(addr(1)) && peers.wrote(addr(60_000)) && !peers.wrote(addr(2)));

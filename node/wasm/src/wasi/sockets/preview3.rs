@@ -28,13 +28,14 @@ use super::{Kind, Open, Permit, SOCKETS, Sockets, again, context, is_nowhere, vi
 use crate::wasi::guest::Guest;
 
 impl Sockets {
-    /// For a socket that may listen. What it listens with may outlive its handle, and keeps this, with `listening`; so its
-    /// port counts as open until both are gone, and what was accepted there.
+    /// The context of a socket that may listen. The listener may outlive its handle and holds this context, with
+    /// `listening`. So the port counts as open until both, and the sockets accepted there, are dropped.
     fn of_listener(&self, listening: Arc<OnceLock<Listening>>) -> WasiSocketsCtx {
         let (rules, free) = (self.rules.clone(), self.free.clone());
         let (descriptors, accepted) = (self.descriptors.clone(), self.accepted.clone());
         context(move |addr, used| match used {
-            // A connection waits until there is room for a socket, which `drop_tcp3` makes; without a descriptor it is closed.
+            // A connection waits for a socket permit, which `drop_tcp3` releases. Without a free descriptor it is
+            // closed.
             SocketAddrUse::TcpAccept => {
                 let (free, descriptors, accepted) = (free.clone(), descriptors.clone(), accepted.clone());
                 Box::pin(async move {
@@ -59,7 +60,7 @@ fn too_many() -> ErrorCode {
     )))
 }
 
-/// An operation of wasmtime that has nothing to wait for, as our checks answer at once.
+/// Runs a wasmtime operation that never has to wait, because our checks resolve immediately.
 fn at_once<T>(work: impl Future<Output = SocketResult<T>>) -> SocketResult<T> {
     work.now_or_never().unwrap_or_else(|| Err(ErrorCode::InvalidState.into()))
 }
@@ -76,7 +77,7 @@ impl Guest {
         Ok(socket)
     }
 
-    /// What is known of a socket. One that is not known was accepted.
+    /// The state of a socket. One without an entry was accepted.
     fn open3(&mut self, rep: u32) -> &Open {
         let accepted = &self.grants.sockets().accepted;
         let permit = || accepted.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -89,10 +90,10 @@ impl Guest {
         HostTcpSocket::drop(&mut view(self), Resource::new_own(rep))
     }
 
-    /// Begins a connection: where the socket has to connect to.
+    /// Starts a connection and returns the address that the socket must connect to.
     fn dial3(&mut self, socket: &Resource<TcpSocket>, remote: SocketAddr) -> SocketResult<SocketAddr> {
         if is_nowhere(remote) {
-            // It has an error of its own for this.
+            // Wasmtime reports this error itself.
             return Ok(remote);
         }
         if HostTcpSocket::get_local_address(&mut view(self), again(socket)).is_err() {
@@ -135,8 +136,8 @@ impl Guest {
         Ok(())
     }
 
-    /// The address to send a datagram with. A connected socket needs none: it is connected anew if its remote address
-    /// leads to another than before.
+    /// The destination of a datagram. A connected socket needs none; it is reconnected if its remote address maps to a
+    /// new endpoint.
     fn aim3(
         &mut self,
         socket: &Resource<UdpSocket>,
@@ -156,7 +157,7 @@ impl Guest {
         to.map(|to| self.leads3(socket, to, None)).transpose()
     }
 
-    /// Where a socket has to send what is for `to`. It is bound then, as it would be by itself.
+    /// The real destination for `to`. Binds the socket first if necessary, as sending would.
     fn leads3(
         &mut self,
         socket: &Resource<UdpSocket>,
@@ -213,10 +214,10 @@ async fn receive(
     Ok((data, from.into()))
 }
 
-/// How a stream of a socket has ended.
+/// The final result of a socket's stream.
 type Ended = Result<(), ErrorCode>;
 
-/// Passes that on, and keeps the socket's permit until then.
+/// Forwards that result, and holds the socket's permit until then.
 struct WithPermit {
     _permit: Option<Arc<Permit>>,
     guest: Option<oneshot::Sender<Ended>>,
@@ -236,14 +237,14 @@ impl FutureConsumer<Guest> for WithPermit {
         source.read(store, &mut ended)?;
         self._permit = None;
         if let Some((guest, ended)) = self.guest.take().zip(ended) {
-            // It need not want to know.
+            // The guest may have dropped the future.
             let _ = guest.send(ended);
         }
         Poll::Ready(Ok(()))
     }
 }
 
-/// The same future for the guest; the socket counts as open until it is ready.
+/// Wraps the future so that the socket counts as open until it resolves.
 fn keeping(
     mut store: StoreContextMut<'_, Guest>,
     socket: u32,
@@ -285,7 +286,7 @@ fn add_streams(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     })
 }
 
-/// As the guest is told of it.
+/// Converts a result for the guest.
 fn told<T>(guest: &mut Guest, result: SocketResult<T>) -> wasmtime::Result<(Result<T, ErrorCode>,)> {
     Ok((match result {
         Ok(value) => Ok(value),

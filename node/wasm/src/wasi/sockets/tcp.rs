@@ -41,7 +41,7 @@ impl Guest {
         remote: SocketAddr,
     ) -> SocketResult<()> {
         if is_nowhere(remote) {
-            // It has an error of its own for this.
+            // Wasmtime reports this error itself.
             return view(self).start_connect(socket, network, remote.into());
         }
         if view(self).local_address(again(&socket)).is_err() {
@@ -68,7 +68,7 @@ impl Guest {
     }
 }
 
-/// As the guest is told of it.
+/// Converts a result for the guest.
 pub(super) fn told<T>(
     guest: &mut Guest,
     result: SocketResult<T>,

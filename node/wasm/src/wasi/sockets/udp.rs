@@ -20,7 +20,7 @@ use crate::wasi::guest::{Grants, Guest};
 type Streams = (Resource<IncomingDatagramStream>, Resource<OutgoingDatagramStream>);
 
 impl Open {
-    /// Where a datagram has to be sent now that is for `to`, or for whom the socket is connected to.
+    /// The current real destination of a datagram for `to`, or for the socket's connected peer.
     fn leads(&mut self, grants: &Grants, to: Option<SocketAddr>) -> SocketResult<Option<SocketAddr>> {
         let Some(to) = to.or(self.remote) else { return Ok(None) };
         if self.remote.is_some_and(|remote| grants.pod.meant(remote) != grants.pod.meant(to)) {
@@ -72,7 +72,7 @@ impl Guest {
         if let Some(open) = self.open.get_mut(&socket.rep()) {
             (open.remote, open.port, open.behind) = (remote, port, behind);
         }
-        // Handles are few and used again, and so are the keys of this.
+        // Handles are few and reused, so this map stays small.
         self.streams.extend([(streams.0.rep(), socket.rep()), (streams.1.rep(), socket.rep())]);
         Ok(streams)
     }
@@ -88,7 +88,7 @@ impl Guest {
             match open.leads(&self.grants, datagrams[index].remote_address.map(SocketAddr::from)) {
                 Ok(addr) => datagrams[index].remote_address = addr.map(IpSocketAddress::from),
                 Err(error) if index == 0 => return Err(error),
-                // Those before it are sent; the guest hears of this one when it tries again.
+                // The earlier datagrams are sent; the guest gets this error when it retries.
                 Err(_) => {
                     datagrams.truncate(index);
                     break;
@@ -107,7 +107,7 @@ impl Guest {
         let (remote, behind) = open.map_or((None, None), |open| (open.remote, open.behind));
         let mut datagrams = view(self).receive(stream, most)?;
         if let Some(behind) = behind {
-            // As the kernel does for a socket that is connected.
+            // The kernel filters like this for a connected socket.
             datagrams.retain(|datagram| SocketAddr::from(datagram.remote_address) == behind);
         }
         let peers = self.grants.sockets().rules.peers();

@@ -11,7 +11,7 @@ use super::*;
 use crate::compile::precompile::precompile;
 
 const P: u64 = PIECE as u64;
-/// Of each memory of [`module`], and of its data.
+/// The size of each memory of [`module`], and of its data.
 const BYTES: u64 = 4 * P;
 
 /// Exports two memories, and each instruction as a function.
@@ -42,7 +42,7 @@ fn changed(module: &[u8]) -> Vec<u8> {
 struct Guest {
     store: Store<()>,
     instance: Instance,
-    /// How often it could have been interrupted.
+    /// The number of epoch checks that it passed.
     looks: Arc<AtomicU32>,
 }
 
@@ -71,7 +71,7 @@ impl Guest {
         called.map_err(|error| error.downcast().expect("a trap"))
     }
 
-    /// Both memories after a call, before which the first held the data.
+    /// Both memories after a call. The first memory starts out with the data.
     fn outcome(&mut self, name: &str, operands: [u64; 3]) -> Result<[Vec<u8>; 2], Trap> {
         let memories =
             ["0", "1"].map(|name| self.instance.get_memory(&mut self.store, name).expect("exported"));
@@ -151,7 +151,7 @@ fn a_recursion_can_be_interrupted_while_it_unwinds_unless_that_is_quick() {
         (format!("$indirect {STORE}"), 100),
         (format!("$deep {}", "(drop (local.get 0))".repeat(100)), 100),
         ("$deep (drop (memory.grow (i32.const 0)))".to_owned(), 100),
-        // A check that is passed by is none.
+        // A check that is skipped does not count.
         (format!("$deep (if (i32.const 0) (then (loop))) {STORE}"), 100),
         (format!("$deep (if (i32.const 0) (then (loop)) (else {STORE}))"), 100),
         (format!("(if (i32.const 1) (then $deep) (else (loop))) {STORE}"), 100),
@@ -162,7 +162,7 @@ fn a_recursion_can_be_interrupted_while_it_unwinds_unless_that_is_quick() {
         (format!("$deep (block (try_table (br_if 1 (i32.const 1))) (loop)) {STORE}"), 100),
         (format!("(block (try_table) $deep (br 0)) {STORE}"), 100),
         (format!("$deep (block (br_if 0 (i32.const 1)) (try_table) (loop)) {STORE}"), 100),
-        // None is added where there is one, or little to do.
+        // No check is added where one exists or little work follows.
         (format!("$deep (loop) {STORE}"), 100),
         (format!("{STORE} $deep (drop (local.get 0))"), 0),
     ];
@@ -216,7 +216,7 @@ fn checks_take_the_room_that_linkers_leave_in_calls() {
     assert_eq!(lines(&[CALL, 0]), None);
 }
 
-/// Has debug information and so many functions. The first ones fill, make a call of `call_bytes`, and trap.
+/// A module with debug info and `functions` functions. The first ones fill, make a call of `call_bytes`, and trap.
 fn with_lines(functions: u32, call_bytes: usize) -> Vec<u8> {
     let mut types = TypeSection::new();
     types.ty().function([], []);
@@ -246,7 +246,7 @@ fn with_lines(functions: u32, call_bytes: usize) -> Vec<u8> {
     module.finish()
 }
 
-/// Where its traps are, as debug information counts; `None` if it has none.
+/// The offsets of the module's traps, as debug info counts them; `None` without debug info.
 fn places(module: &[u8]) -> Option<Vec<usize>> {
     wasmparser::validate(module).expect("it is valid");
     let (mut begin, mut places) = (0, Vec::new());
@@ -267,7 +267,7 @@ fn places(module: &[u8]) -> Option<Vec<usize>> {
 
 #[test]
 fn source_lines_stay_true_or_go() {
-    // With one more, 127 functions are counted in two bytes; a call of the last of 20,000 is longer than a fill.
+    // Adding one function to 127 makes the count take two bytes; a call to the last of 20,000 is longer than a fill.
     for (functions, call_bytes) in [(20, 2), (127, 6), (16_000, 2), (20_000, 6)] {
         let module = with_lines(functions, call_bytes);
         assert!(
