@@ -1,4 +1,4 @@
-//! A node: runs the pods that are bound to this machine, and carries the traffic between them.
+//! A node: runs the pods that are bound to this machine, and routes the traffic between them.
 //!
 //! This crate wires the agent, the runtimes and the proxy together ([`run`]) and serves logs, streams and metrics
 //! ([`server`]). A node is an ordinary API client: it reaches the control plane only over HTTP.

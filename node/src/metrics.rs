@@ -12,8 +12,8 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-/// `text` with the time of measuring after each sample: in milliseconds in Prometheus' own format, in seconds in the
-/// newer one. The encoder writes none.
+/// Appends a timestamp to each sample in `text`, since the encoder writes none: milliseconds in Prometheus' format,
+/// seconds in OpenMetrics.
 pub(crate) fn stamped(text: &str, at: Timestamp, accept: &str) -> String {
     let ms = at.as_millisecond();
     let end =
@@ -21,7 +21,7 @@ pub(crate) fn stamped(text: &str, at: Timestamp, accept: &str) -> String {
     text.lines().flat_map(|line| [line, if line.starts_with('#') { "\n" } else { end.as_str() }]).collect()
 }
 
-/// A registry with what the runtime counts. Nodes of one process may share a runtime; then each tells of all of it.
+/// A registry with the runtime's metrics. If nodes in one process share a runtime, each reports the totals.
 pub(crate) fn registry(runtime: &Runtime) -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(RuntimeCollector(runtime.clone())));
@@ -29,7 +29,7 @@ pub(crate) fn registry(runtime: &Runtime) -> Registry {
     registry
 }
 
-/// Tells of live instances and failed requests when asked.
+/// Reports live instances and failed requests on each scrape.
 struct RuntimeCollector(Runtime);
 
 impl fmt::Debug for RuntimeCollector {

@@ -65,10 +65,10 @@ use self::tasks::Tasks;
 use crate::metrics;
 use crate::server::{self, MetricSources, Server, Tunnels};
 
-/// Pods of one node at most. An idle one costs little; this bounds what the API has to hold for a node.
+/// Maximum pods per node. Idle pods are cheap; this bounds what the API stores per node.
 const PODS: u32 = 10_000;
 
-/// Parts that end when no traffic is left.
+/// Tasks that are stopped after traffic has drained.
 const WORK: [&str; 10] = [
     "agent",
     "policy watch",
@@ -82,20 +82,20 @@ const WORK: [&str; 10] = [
     "state persister",
 ];
 
-/// What a node needs to be told.
+/// The configuration of a node.
 #[derive(Clone)]
 pub struct Config {
     /// The name of the Node object.
     pub name: String,
-    /// Where the node keeps logs, images and volumes; nobody else may write there.
+    /// The directory for logs, images and volumes. Nothing else may write to it.
     pub data_dir: PathBuf,
-    /// The API server as a URL, `https://127.0.0.1:6443`; several, separated by commas, are asked in turn.
+    /// The API server's URL, such as `https://127.0.0.1:6443`. Several, separated by commas, are tried in order.
     pub server: String,
-    /// That API, if it is in this process. It is asked instead.
+    /// The API server, if it runs in this process. It is then called directly instead.
     pub beside: Option<InProcessApi>,
-    /// The cluster's authority, PEM.
+    /// The cluster's CA certificate, PEM.
     pub authority_pem: String,
-    /// The certificate that the node shows to the API, PEM.
+    /// The node's client certificate for the API, PEM.
     pub client_certificate_pem: String,
     /// Its key, PEM.
     pub client_key_pem: String,
@@ -105,23 +105,23 @@ pub struct Config {
     pub server_key_pem: String,
     /// The node's address, which is also where its server listens.
     pub address: IpAddr,
-    /// The range of pod addresses, `127.42.0.0/16`; no other node has any of them.
+    /// The pod CIDR, such as `127.42.0.0/16`. It must not overlap another node's.
     pub pod_cidr: String,
-    /// Where the ingress listens; port 0 lets the kernel choose. None: nowhere.
+    /// The ingress address; port 0 picks a free port. `None` disables it.
     pub ingress: Option<SocketAddr>,
-    /// Whether other nodes on this machine answer at the same Service addresses.
+    /// Whether other nodes on this machine listen on the same Service addresses.
     pub sharing: Sharing,
     /// The runtime of this process. Nodes in one process share it: an engine reserves much address space.
     pub runtime: Runtime,
     /// The Docker daemon, for images that are not WebAssembly.
     pub docker: Choice,
-    /// What all its pods may reach outside the cluster.
+    /// The egress rules for all of the node's pods.
     pub egress: Egress,
-    /// When the node is short of something, so that pods have to go.
+    /// The resource pressure thresholds at which pods are evicted.
     pub eviction: pressure::Config,
-    /// What becomes of its pods when the node is asked to end.
+    /// What happens to pods when the node shuts down.
     pub leave: ShutdownMode,
-    /// Keeps what the node learns of its cluster, to be told again at the next start. None: it is forgotten.
+    /// Persists the node's cluster state, to be passed in at the next start. `None` does not persist it.
     pub keep: Option<PersistFn>,
 }
 
@@ -129,7 +129,8 @@ pub struct Config {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Options {
-    /// The port of the link between nodes; 0 takes any free one. None: 15008, or any free one on a loopback address.
+    /// The port of the link between nodes; 0 picks a free port. `None` means 15008, or a free port on a loopback
+    /// address.
     pub link_port: Option<u16>,
     /// The cluster's range of Service addresses. Needed if it is outside 127.0.0.0/8.
     pub service_cidr: Option<Range>,
@@ -172,7 +173,7 @@ pub struct Node {
     cache: Cache,
 }
 
-/// What keeps the node a part of its cluster while that changes.
+/// The tasks that keep the node connected as the cluster changes.
 struct ClusterTasks {
     members: Members,
     renewal: Renewal,
@@ -224,8 +225,8 @@ fn pod_addresses(config: &Config) -> Result<(Range, Addresses), Error> {
     Ok((range, addresses.ok_or_else(|| Error::PodRange { text: config.pod_cidr.clone() })?))
 }
 
-/// Keeps the other users of the machine from what pods have: their Secrets and tokens, files, logs and private images.
-/// Returns where each is, by its name.
+/// Denies other users of the machine access to pod data: Secrets and tokens, files, logs and private images. Returns a
+/// function that maps a subdirectory's name to its path.
 fn close_to_others(data_dir: &Path) -> Result<impl Fn(&str) -> PathBuf, Error> {
     for name in ["cache", "claims", "images", "logs", "volumes"] {
         let folder = data_dir.join(name);
@@ -237,10 +238,10 @@ fn close_to_others(data_dir: &Path) -> Result<impl Fn(&str) -> PathBuf, Error> {
 }
 
 impl Node {
-    /// Opens everything, and registers at the API. If no member is reachable, a node with cached state returns
-    /// unregistered after a few seconds; any other waits.
+    /// Opens all resources, and registers with the API. If no member is reachable, a node with cached state returns
+    /// unregistered after a few seconds; any other node waits.
     ///
-    /// Boxed, as [`Node::run`] is, so that it is compiled here, and not again in each program that waits for it.
+    /// Boxed, like [`Node::run`], so that it is compiled here and not again in each crate that awaits it.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(Self::start_with(config, Options::default()).map(|started| match started {
             Ok(node) => Ok(node),
@@ -249,7 +250,7 @@ impl Node {
         }))
     }
 
-    /// [`Node::start`] with other than the default options.
+    /// [`Node::start`] with custom options.
     pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, SetupError>> {
         Box::pin(async move {
             let mut node = Box::pin(Self::open(config, options)).await?;
@@ -358,7 +359,7 @@ impl Node {
         self.registration.is_registered()
     }
 
-    /// Where Services answer by host name, with the port that the kernel chose.
+    /// The address that serves Services by host name, with the port that the kernel chose.
     pub fn ingress(&self) -> Option<SocketAddr> {
         self.proxy.handle().ingress_addr()
     }
@@ -368,13 +369,13 @@ impl Node {
         self.public.addresses()
     }
 
-    /// Where members ask for logs, with the port that the kernel chose.
+    /// The address of the node's server, from which members fetch logs, with the port that the kernel chose.
     pub fn server_address(&self) -> SocketAddr {
         self.server_address
     }
 
-    /// Runs pods until `shutdown`. Then they end as [`Config::leave`] says, while the network is still there; new
-    /// requests are refused next, those under way may end, and at last what was said and told is written.
+    /// Runs pods until `shutdown`. Pods are then handled according to [`Config::leave`] while the network is still up.
+    /// Next, new requests are refused and those in flight drain. Finally, logs and events are flushed.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(self.run_parts(shutdown))
     }
@@ -394,7 +395,7 @@ impl Node {
         parts.spawn("hand-over", resume::run(self.proxy.handle(), resumed.clone(), traffic.clone()));
         parts.spawn("proxy", self.proxy.run_on(changes, self.client, traffic.clone()));
         parts.spawn("server", self.server.run(traffic.clone()));
-        // No pod starts before its policies are known, unless the node is about to stop anyway.
+        // No pod starts before the policies are loaded, unless the node is about to stop anyway.
         let policies = shutdown.clone().run_until_cancelled_owned(self.policy_loader.loaded());
         let agent = self.agent.with_resume(handover::is_resuming(), resumed).run(leave.clone(), work.clone());
         parts.spawn("agent", policies.then(|_| agent));
@@ -434,7 +435,7 @@ impl Node {
     }
 }
 
-/// The metrics of the node, with those of its work, and what it knows of its cluster at first.
+/// Creates the node's metrics registry, the agent's metrics, and the initial cluster state.
 fn counters(config: &Config) -> (Registry, AgentMetrics, watch::Sender<PersistedState>) {
     let (mut registry, work) = (metrics::registry(&config.runtime), AgentMetrics::default());
     work.register(&mut registry);
@@ -477,7 +478,7 @@ async fn open_images(config: &Config, registries: Registries, client: kube::Clie
     opened.map_err(io::Error::other).flatten().map_err(|source| Error::Data { path, source })
 }
 
-/// What the API is told of this node.
+/// The node's details to report to the API.
 fn facts(
     config: &Config,
     machine: Machine,
@@ -500,7 +501,7 @@ fn facts(
     }
 }
 
-/// Connects to Docker where the node is told to.
+/// Connects to the configured Docker daemon.
 async fn docker(config: &Config, local: &LocalPods) -> Result<Option<Docker>, Error> {
     let (Choice::IfThere(socket) | Choice::At(socket)) = &config.docker else { return Ok(None) };
     let docker = match Docker::connect(socket, config.data_dir.join("docker"), local.clone()).await {
@@ -518,7 +519,8 @@ async fn docker(config: &Config, local: &LocalPods) -> Result<Option<Docker>, Er
     Ok(Some(docker))
 }
 
-/// Watches what is left of the machine. The node says how it is with its first word, before any pod is sent to it.
+/// Creates the pressure monitor and samples once, so that the node's first status is accurate before pods are scheduled
+/// to it.
 async fn monitor(
     config: &Config,
     (health, events): (&health::Shared, &Events),
@@ -533,7 +535,7 @@ async fn monitor(
 
 fn server_config(config: &Config, pods: Range, local: LocalPods) -> server::Config {
     server::Config {
-        // The port is told to the API with the node's status, so that several nodes fit on one machine.
+        // The port is reported in the node's status, so that several nodes can share a machine.
         listen: SocketAddr::new(config.address, 0),
         authority_pem: config.authority_pem.clone(),
         identity: server_identity(config),

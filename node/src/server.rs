@@ -42,30 +42,30 @@ pub use self::metrics::{MetricSources, MetricSources as Numbers};
 pub(crate) use self::tunnels::Tunnels;
 
 const WHAT: &str = "the node's server certificate";
-/// Connections that are being greeted may take this long.
+/// Timeout for a new connection's handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// At the end, answers under way may take this long.
+/// At shutdown, the time that responses in flight get to finish.
 const DRAIN: Duration = Duration::from_secs(2);
-/// Tunnel streams that wait to be accepted.
+/// Capacity of the queue of tunnel streams waiting to be accepted.
 const TUNNEL_BACKLOG: usize = 64;
 
-/// What the server needs to know.
+/// The server's configuration.
 pub struct Config {
-    /// Where it listens; port 0 lets the kernel choose.
+    /// The listen address; port 0 picks a free port.
     pub listen: SocketAddr,
-    /// The cluster's authority, PEM.
+    /// The cluster's CA certificate, PEM.
     pub authority_pem: String,
-    /// Whom the server shows itself as.
+    /// The server's certificate and key.
     pub identity: Identity,
-    /// Groups (organizations of the certificate) whose members may ask.
+    /// The groups (certificate organizations) whose members are authorized.
     pub groups: BTreeSet<String>,
     /// The range of pod addresses that connections are forwarded to.
     pub pods: Range,
-    /// The pods that are here.
+    /// The pods on this node.
     pub local: LocalPods,
 }
 
-/// The server, listening but not yet answering.
+/// A server that is bound but not yet serving.
 pub struct Server {
     listener: TcpListener,
     tunnel_streams: mpsc::Receiver<OnUpgrade>,
@@ -84,23 +84,23 @@ pub struct Server {
 /// Why the server cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Its certificates.
+    /// A certificate or key is invalid.
     #[error("failed to load the node server's certificates")]
     Tls(#[from] TlsError),
-    /// Its address.
+    /// Binding the listener failed.
     #[error("failed to listen on {address}")]
     Listen {
-        /// As configured.
+        /// The configured address.
         address: SocketAddr,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
 }
 
 impl Server {
-    /// Opens the listener; answers will be made of `logs` and `metrics`, clients connected to `consoles`, and volumes
-    /// removed from `claims`.
+    /// Binds the listener. The server will serve `logs` and `metrics`, connect clients to `consoles`, and remove
+    /// volumes from `claims`.
     pub async fn bind(
         config: Config,
         logs: Logs,
@@ -130,7 +130,7 @@ impl Server {
         })
     }
 
-    /// Also answers questions about the proxy's traffic.
+    /// Also serves the proxy's traffic statistics.
     #[must_use]
     pub fn with_activity(self, activity: Activity) -> Self {
         Self { activity: Some(activity), ..self }
@@ -143,17 +143,17 @@ impl Server {
         self
     }
 
-    /// What the server shows itself as, to be replaced.
+    /// The resolver of the server's certificate, through which it can be replaced.
     pub fn shown(&self) -> Arc<CertResolver> {
         self.shown.clone()
     }
 
-    /// Where it listens, with the port that the kernel chose.
+    /// The listen address, with the port that the kernel chose.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Answers until `shutdown`.
+    /// Serves until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let connections = TaskTracker::new();
         let forwarder = PortForwarder::new(self.pods, shutdown.clone());
@@ -162,7 +162,7 @@ impl Server {
         let router = router.merge(self.activity.map(traffic::router).unwrap_or_default());
         let acceptor = Acceptor { tls: self.tls, groups: self.groups, router, shutdown: shutdown.clone() };
         loop {
-            // Cancel-safe: the listener and the channel keep what was not taken.
+            // Cancel-safe: pending connections stay queued in the listener and the channel.
             let accepted = tokio::select! {
                 () = shutdown.cancelled() => break,
                 accepted = self.listener.accept() => accepted,
@@ -178,7 +178,7 @@ impl Server {
                     connections.spawn(acceptor.clone().serve(stream));
                 }
                 Err(error) => {
-                    // Out of file descriptors, most likely: others must close theirs first.
+                    // Most likely out of file descriptors: wait for some to be closed.
                     tracing::warn!(%error, "node server failed to accept connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
@@ -218,7 +218,7 @@ impl Acceptor {
         server.http1().timer(TokioTimer::new());
         server.http2().timer(TokioTimer::new());
         let connection = server.serve_connection_with_upgrades(TokioIo::new(stream), service);
-        // Followed logs have no end of their own: at shutdown they are cut.
+        // Followed logs never end, so they are cut off at shutdown.
         shutdown.run_until_cancelled(connection).await;
     }
 }

@@ -10,49 +10,49 @@ use thiserror::Error;
 
 use crate::server;
 
-/// Why a node does not start, or no longer runs.
+/// Why a node failed to start, or stopped.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The API server is not given as a URL.
+    /// The API server's address is not a URL.
     #[error("invalid API server URL {text:?}: expected a form like https://127.0.0.1:6443")]
     Server {
-        /// As configured.
+        /// The configured value.
         text: String,
     },
-    /// The range of pod addresses cannot be used.
+    /// The pod CIDR is invalid.
     #[error("invalid pod range {text:?}: expected an IPv4 range with room for pods, like 127.42.0.0/16")]
     PodRange {
-        /// As configured.
+        /// The configured value.
         text: String,
     },
-    /// Certificates.
+    /// A certificate or key is invalid.
     #[error("failed to load the node's certificates")]
     Tls(#[from] TlsError),
-    /// The data folder.
+    /// The data directory is unusable.
     #[error("failed to open the node's data directory {path}")]
     Data {
-        /// Where.
+        /// The affected path.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The proxy.
+    /// The proxy failed to start.
     #[error("failed to start the service proxy")]
     Proxy(#[from] isopod_proxy::Error),
-    /// The Docker daemon.
+    /// The Docker daemon is unusable.
     #[error(transparent)]
     Docker(#[from] DockerError),
-    /// The node's server.
+    /// The node's server failed to start.
     #[error("failed to start the node's server")]
     NodeServer(#[from] server::Error),
-    /// The API did not take the Node object.
+    /// Registering the Node object failed.
     #[error("failed to register the node with the API")]
     Register(#[from] Box<kube::Error>),
-    /// A part ended although nobody asked it to.
+    /// A task exited unexpectedly.
     #[error("the node's {part} exited unexpectedly")]
     Ended {
-        /// Which.
+        /// The task's name.
         part: &'static str,
     },
 }

@@ -1,4 +1,4 @@
-//! After a hand-over, lets the listeners accept once the node can serve what waits in their queues.
+//! After a hand-over, resumes accepting connections once the node can serve those queued on its listeners.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use isopod_agent::agent::RESUME_TIMEOUT;
 use isopod_node_net::handover;
 use tokio_util::sync::CancellationToken;
 
-/// How long after that an inherited listener may still be claimed.
+/// How long after resuming an inherited listener may still be claimed.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until `shutdown`. `pods` is cancelled when the pods run again.

@@ -1,4 +1,4 @@
-//! Converts the text in a node's configuration to the types that its parts take.
+//! Parses the strings in a node's configuration into the types that its components need.
 
 use http::Uri;
 use isopod_node_client::Identity;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::task::{Id, JoinSet};
 
-/// Parts that take longer to end are named in the log.
+/// Tasks that take longer to stop are logged.
 const SLOW_SHUTDOWN: Duration = Duration::from_secs(3);
 
-/// The parts that run, by name.
+/// The running tasks, by name.
 #[derive(Default)]
 pub(super) struct Tasks {
     running: Vec<&'static str>,
@@ -17,7 +17,6 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    /// Starts a part.
     pub(super) fn spawn(&mut self, name: &'static str, part: impl Future<Output = ()> + Send + 'static) {
         let task = self.tasks.spawn(async move {
             part.await;
@@ -27,7 +26,7 @@ impl Tasks {
         self.running.push(name);
     }
 
-    /// Waits for the next part to end, also by a panic.
+    /// Waits for the next task to exit or panic, and returns its name.
     pub(super) async fn first(&mut self) -> &'static str {
         let name = match self.tasks.join_next().await {
             Some(Ok(name)) => name,
@@ -41,7 +40,7 @@ impl Tasks {
         name
     }
 
-    /// Waits until none of these runs.
+    /// Waits until all of these tasks have exited.
     pub(super) async fn all_of(&mut self, names: &[&str]) {
         loop {
             let left: Vec<_> = self.running.iter().filter(|running| names.contains(running)).collect();
@@ -49,7 +48,7 @@ impl Tasks {
                 return;
             }
             let left = format!("{left:?}");
-            // Cancel-safe: what has ended stays in the set.
+            // Cancel-safe: a finished task stays in the set.
             if tokio::time::timeout(SLOW_SHUTDOWN, self.first()).await.is_err() {
                 tracing::warn!(left, "shutting down: still waiting for tasks");
             }

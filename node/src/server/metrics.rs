@@ -23,21 +23,21 @@ use serde::Serialize;
 
 use crate::metrics;
 
-/// What there is to tell.
+/// The sources of the node's metrics.
 pub struct MetricSources {
-    /// What pods and machine use.
+    /// The resource usage of the pods and the machine.
     pub usage: Usage,
-    /// What the node's parts count.
+    /// The metrics of the node's components.
     pub registry: Registry,
     /// The machine.
     pub machine: Machine,
-    /// Where the node keeps its data.
+    /// The node's data directory.
     pub data_dir: std::path::PathBuf,
-    /// How probes went.
+    /// Probe results.
     pub(crate) probes: ProbeMetrics,
     /// The volumes of pods.
     pub volumes: Volumes,
-    /// Knows the pods as a whole; the node keeps of them what it needs.
+    /// The API client for fetching complete pods, since the node stores only the fields that it needs.
     pub api: kube::Client,
 }
 
@@ -54,7 +54,7 @@ pub(super) fn router(sources: MetricSources) -> Router {
         .with_state(Arc::new(sources))
 }
 
-/// The node is shutting down, and no longer knows its pods.
+/// The node is shutting down, so its pods are unavailable.
 struct Unavailable;
 
 impl From<ShuttingDown> for Unavailable {
@@ -89,7 +89,7 @@ async fn cadvisor(State(sources): Sources, headers: HeaderMap) -> Result<Respons
     let mut containers = Registry::default();
     let round = sources.usage.latest().await?;
     containers.register_collector(Box::new(CadvisorCollector { round, machine: sources.machine.clone() }));
-    // Files of the kernel are read.
+    // This reads kernel files, which blocks.
     tokio::task::spawn_blocking(move || exposed(&[&containers], accept(&headers)))
         .await
         .map_err(|_| Unavailable)
@@ -100,7 +100,7 @@ async fn resource(State(sources): Sources, headers: HeaderMap) -> Result<Respons
     let round = sources.usage.latest().await?;
     let (at, accept) = (round.at, accept(&headers));
     containers.register_collector(Box::new(ResourceCollector(round)));
-    // metrics-server drops a sample that does not say when it was taken.
+    // metrics-server drops samples without a timestamp.
     Ok(encoded(encode(&[&containers]).map(|text| metrics::stamped(&text, at, accept)), accept))
 }
 
@@ -110,7 +110,7 @@ async fn stats_summary(State(sources): Sources) -> Result<Response<Body>, Unavai
     Ok(json(&summary::summary(sources.usage.node_name(), &round, storage)))
 }
 
-/// A `v1.PodList`, by which collectors put labels to numbers.
+/// Serves a `v1.PodList`, which collectors use to label metrics.
 async fn pods(State(sources): Sources) -> Response<Body> {
     let node = sources.usage.node_name();
     let asked =

@@ -36,7 +36,7 @@ pub(super) fn router(
         .method_not_allowed_fallback(async || not_found())
         .fallback(async || not_found())
         .layer(map_request(screen))
-        // After the layer, which must not apply: a pod takes any method and path.
+        // Added after the layer, which must not apply: any method and path may be proxied to a pod.
         .route("/podProxy/", pod_proxy.clone())
         .route("/podProxy/{*target}", pod_proxy)
 }

@@ -72,7 +72,7 @@ impl Fixture {
         work.pod_looked_at(Duration::ZERO);
         work.container_started(Duration::ZERO, false);
         work.image_pulled(Duration::ZERO, true);
-        // Nothing here asks the API.
+        // These tests never call the API.
         let nobody = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         let nobody = kube::Client::try_from(nobody).unwrap();
         let claims = Claims::new(nobody.clone(), "n", &folder.path().join("claims"));
@@ -293,7 +293,7 @@ async fn pods_are_told_of_in_the_words_of_kubelets() {
     assert!(summary.node.memory.working_set_bytes > 0 && summary.node.fs.is_some());
 }
 
-/// Numbers that every node has, by the names that dashboards and alerts for kubelets ask for.
+/// Metrics that every node has, under the names that kubelet dashboards and alerts expect.
 const NAMES: [(&str, &str); 4] = [
     (
         "/metrics",
@@ -368,7 +368,7 @@ async fn others_are_turned_away() {
 async fn a_client_of_several_servers_leaves_one_that_says_nothing() {
     let fixture = Fixture::new().await;
     let member = fixture.authority.issue("system:masters");
-    // It takes connections, and never a word follows: as a process that was stopped.
+    // Accepts connections but never responds, like a stopped process.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let servers = [silent.local_addr().unwrap(), fixture.address];
     let servers = servers.map(|address| format!("https://{address}").parse().unwrap());

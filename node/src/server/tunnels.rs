@@ -32,7 +32,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 const STREAMS_MAX: u32 = 1024;
 const STREAM_WINDOW: u32 = 256 << 10;
 
-/// Keeps one tunnel per member.
+/// Maintains one tunnel per member.
 #[derive(Clone)]
 pub(crate) struct Tunnels {
     node: String,
