@@ -21,18 +21,18 @@ use crate::exec::ExecClient;
 use crate::terminal::{self, PIECE_BYTES};
 use crate::{Docker, told};
 
-/// The daemon looks for these among what is typed, to detach: the first is held back until the next key. By default that
-/// is ctrl-p, which shells know by heart; this one hardly a program does.
+/// The key sequence that detaches from a container. The daemon holds back its first key until the next one arrives. The
+/// default starts with ctrl-p, which shells use heavily; almost no program uses this one.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-_,ctrl-^,ctrl-_";
-/// The daemon knows of a program's start a moment after it has answered, and of its exit code a moment after its output
-/// has ended. It is asked again so many times, after waits that add up to some seconds.
+/// The daemon registers a program's start shortly after it responds, and its exit code shortly after its output ends.
+/// Requests are attempted this many times, with delays that add up to a few seconds.
 const ATTEMPTS: u32 = 24;
 
-/// What the daemon calls it.
+/// The daemon's ID for a program.
 enum Name {
-    /// A program that was run beside the container's own.
+    /// An exec instance.
     Exec(String),
-    /// The container's own.
+    /// The container's main process.
     Container(String),
 }
 
@@ -42,7 +42,7 @@ struct Controls {
 }
 
 impl ExecClient {
-    /// Runs a command beside the container's own, connected to a client.
+    /// Runs an additional command in the container, connected to a client.
     pub(crate) async fn begin(&self, asked: &StreamOptions) -> Result<Program, String> {
         let client = &self.docker.inner.client;
         let config = ExecConfig {
@@ -68,7 +68,7 @@ impl ExecClient {
         Ok(self.program(AttachContainerResults { output, input }, Name::Exec(id)))
     }
 
-    /// Connects a client to the container's own program.
+    /// Connects a client to the container's main process.
     pub(crate) async fn attach(&self, asked: &StreamOptions) -> Result<Program, String> {
         let attached = self.attached(asked).await.map_err(|error| told(&error))?;
         Ok(self.program(attached, Name::Container(self.container.clone())))
@@ -77,7 +77,7 @@ impl ExecClient {
     async fn attached(&self, asked: &StreamOptions) -> Result<AttachContainerResults, ApiError> {
         let (client, id) = (&self.docker.inner.client, &self.container);
         let (stdin, stdout, stderr) = (asked.stdin, asked.stdout, asked.stderr || asked.tty);
-        // The container has a terminal or none, whatever the client asks for.
+        // The container's configuration determines whether it has a TTY, regardless of what the client requests.
         let config = client.inspect_container(id, None).await?.config;
         if config.is_some_and(|config| config.tty == Some(true)) {
             let keys = utf8_percent_encode(DETACH_KEYS, NON_ALPHANUMERIC).to_string();
@@ -115,13 +115,13 @@ fn pieces(
     pieces.boxed()
 }
 
-/// The connection to the daemon, in the direction of the program.
+/// The write half of the connection to the daemon: the program's standard input.
 struct DaemonInput(Pin<Box<dyn AsyncWrite + Send>>);
 
 impl Input for DaemonInput {
     fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, ()> {
         async move {
-            // A program may close its input and go on.
+            // A program may close its input and keep running.
             if self.0.write_all(&bytes).await.is_ok() {
                 self.0.flush().await.ok();
             }

@@ -14,34 +14,35 @@ const ROOT: &str = "/sys/fs/cgroup";
 /// The control group of a container.
 #[derive(Debug, PartialEq)]
 pub enum Cgroup {
-    /// One folder for each kind of resource.
+    /// cgroup v1: one directory per controller.
     V1 {
-        /// Where processor time is counted.
+        /// The directory for CPU accounting.
         cpuacct: PathBuf,
-        /// Where it is limited.
+        /// The directory for CPU limits.
         cpu: PathBuf,
-        /// Where memory is.
+        /// The directory for memory.
         memory: PathBuf,
-        /// Where the use of disks is counted, if it is.
+        /// The directory for block I/O accounting, if there is one.
         blkio: Option<PathBuf>,
     },
-    /// One folder.
+    /// cgroup v2: a single directory.
     V2(PathBuf),
 }
 
 impl Cgroup {
-    /// That of a process.
+    /// The cgroup of a process.
     pub(crate) fn of_process(pid: u32) -> Option<Self> {
         Self::of_list(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
     }
 
-    /// That of the container in which this program runs itself, if it does: only there has the topmost folder numbers.
+    /// The cgroup of the container that this program runs in, if any. Only in a container does the root directory have
+    /// usage counters.
     pub fn of_this_container() -> Option<Self> {
         let topmost = PathBuf::from(ROOT);
         topmost.join("memory.current").exists().then_some(Self::V2(topmost))
     }
 
-    /// By the lines `number:kinds of resources:/path` of a process.
+    /// Parses the `ID:controllers:/path` lines of `/proc/PID/cgroup`.
     fn of_list(list: &str) -> Option<Self> {
         let place = |wanted: &str| {
             list.lines().find_map(|line| {
@@ -59,13 +60,13 @@ impl Cgroup {
         }
     }
 
-    /// Processes in it.
+    /// The number of processes in the cgroup.
     pub(crate) fn processes(&self) -> u64 {
         let (Self::V1 { memory: folder, .. } | Self::V2(folder)) = self;
         read(folder.join("cgroup.procs")).lines().count() as u64
     }
 
-    /// Memory that lies in swap space; `None` where the kernel does not count that.
+    /// Swap usage; `None` if the kernel does not account for it.
     pub(crate) fn swap_bytes(&self) -> Option<u64> {
         match self {
             Self::V1 { memory, .. } => found(&read(memory.join("memory.stat")), "total_swap"),
@@ -73,7 +74,7 @@ impl Cgroup {
         }
     }
 
-    /// What of its memory is shared, as the files are that it wrote into volumes in memory.
+    /// Shared memory usage, which includes files written to memory-backed volumes.
     pub(crate) fn shared_bytes(&self) -> u64 {
         match self {
             Self::V1 { memory, .. } => value(&read(memory.join("memory.stat")), "total_shmem"),
@@ -81,7 +82,7 @@ impl Cgroup {
         }
     }
 
-    /// What was used so far, and is held now. Zero once the container has ended.
+    /// Cumulative and current usage. Zero once the container has exited.
     pub fn counts(&self) -> Counts {
         match self {
             Self::V1 { cpuacct, cpu, memory, .. } => {
@@ -119,7 +120,7 @@ fn read(path: PathBuf) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// The number after a name at the beginning of a line.
+/// The number on the line that starts with `name`.
 fn found(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|number| number.trim().parse().ok())

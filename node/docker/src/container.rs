@@ -26,12 +26,12 @@ use crate::names::{container_name, sandbox_name};
 use crate::resize::DaemonResizer;
 use crate::{Cgroup, ContainerSpec, Docker, DockerError, Found, create_request, files, is_missing, terminal};
 
-/// A daemon that does not answer is asked again after this.
+/// Delay before retrying when the daemon does not respond.
 pub(crate) const RETRY: Duration = Duration::from_secs(1);
-/// What a container said last may take this long to arrive once it has ended.
+/// Timeout for the rest of the log to arrive after a container has exited.
 const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A container that was started. Dropping it leaves it running: it is found again.
+/// A started container. Dropping this leaves it running, to be adopted later.
 pub struct Container {
     id: String,
     docker: Docker,
@@ -41,38 +41,38 @@ pub struct Container {
     _follower: AbortOnDropHandle<()>,
 }
 
-/// A container that does not run yet.
+/// A container that was created but not yet started.
 pub struct CreatedContainer {
     id: String,
-    /// They have names until it runs.
+    /// The bind mounts of its subpaths, held until it starts.
     _parts: Vec<BindMount>,
 }
 
-/// Which run of which container.
+/// Identifies one run of a container.
 #[derive(Clone, Copy, Debug)]
 pub struct Run<'a> {
-    /// The pod.
+    /// The pod's UID.
     pub uid: &'a str,
-    /// The container in it.
+    /// The container's name.
     pub name: &'a str,
-    /// 0 is the first.
+    /// The attempt number, starting at 0.
     pub attempt: u32,
 }
 
-/// What follows a container to its end.
+/// The task that copies a container's log and waits for its exit.
 struct Follower {
     id: String,
     docker: Docker,
     state: watch::Sender<State>,
     logs: LogSink,
-    /// Up to where the log is written already.
+    /// How much of the log has been copied.
     logged: LogCursor,
     message: PathBuf,
     has_terminal: bool,
 }
 
 impl Docker {
-    /// Makes a container in the pod's sandbox, which need not run yet.
+    /// Creates a container in the pod's sandbox, which need not be running yet.
     pub async fn make(&self, mut wanted: ContainerSpec<'_>) -> Result<CreatedContainer, DockerError> {
         let (pod, name) = (wanted.pod, &wanted.declared.name);
         crate::security::check_daemon(pod, wanted.declared, &self.inner.security_options)
@@ -86,7 +86,7 @@ impl Docker {
         Ok(CreatedContainer { id, _parts: parts })
     }
 
-    /// Starts what [`Docker::make`] made, which is removed again if that fails.
+    /// Starts a container created by [`Docker::make`], and removes it if that fails.
     pub async fn start(&self, made: CreatedContainer) -> Result<String, DockerError> {
         let id = &made.id;
         if let Err(error) = self.inner.client.start_container(id, None::<StartContainerOptions>).await {
@@ -101,12 +101,12 @@ impl Docker {
         Ok(made.id)
     }
 
-    /// Removes one that was found and never started.
+    /// Removes an existing container that was never started.
     pub async fn discard(&self, found: Found) -> Result<(), DockerError> {
         self.remove(&found.id).await
     }
 
-    /// Follows a container that was found again. What it said after `logged` goes to `logs`.
+    /// Adopts and monitors an existing container. Its output after `logged` goes to `logs`.
     pub async fn follow_found(
         &self,
         found: Found,
@@ -118,7 +118,7 @@ impl Docker {
         self.follow(found.id, message, logs, logged).await
     }
 
-    /// Follows a container that was just started.
+    /// Monitors a container that was just started.
     pub async fn follow_new(
         &self,
         id: String,
@@ -156,7 +156,7 @@ impl Docker {
         })
     }
 
-    /// One that ran when the agent last ended, and is there no more.
+    /// A placeholder for a container that was running when the agent last stopped, and has since been removed.
     pub fn lost(&self, id: &str) -> Container {
         let now = Timestamp::now();
         let ended = State::Exited {
@@ -166,7 +166,7 @@ impl Docker {
             started_at: now,
             finished_at: now,
         };
-        // Nobody has to send: it stays as it is.
+        // No sender is needed: the state never changes.
         let (_, state) = watch::channel(ended);
         Container {
             id: id.to_owned(),
@@ -184,22 +184,22 @@ impl Container {
         DaemonResizer { docker: self.docker.clone(), id: raw(&self.id).to_owned() }
     }
 
-    /// `docker://` and the daemon's id.
+    /// `docker://` followed by the daemon's ID.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Its state now and from now on.
+    /// Subscribes to the container's state.
     pub fn state(&self) -> watch::Receiver<State> {
         self.state.clone()
     }
 
-    /// Where the kernel counts what it uses, unless it had ended before that was asked.
+    /// The container's cgroup; `None` if it exited before the lookup.
     pub fn cgroup(&self) -> Option<&Arc<Cgroup>> {
         self.cgroup.as_ref()
     }
 
-    /// Runs programs in it.
+    /// A handle for running commands in the container.
     pub fn exec(&self) -> Exec {
         Exec::new(self.exec_client())
     }
@@ -208,13 +208,13 @@ impl Container {
         ExecClient::new(self.docker.clone(), raw(&self.id).to_owned())
     }
 
-    /// Ends it, and returns when it has ended: asked to at first, by force after `grace`. May be called again with
-    /// another grace when given up.
+    /// Sends the stop signal, then SIGKILL after `grace`, and waits for the exit. If cancelled, it may be called again
+    /// with another grace period.
     pub async fn stop(&self, grace: Duration) {
         let mut state = self.state.clone();
         let mut ended = std::pin::pin!(async {
             let ended = state.wait_for(|state| matches!(state, State::Exited { .. })).await;
-            // Without a sender nobody follows it any more.
+            // A closed channel means that the container is not monitored any more.
             ended.is_ok()
         });
         self.kill(&self.stop_signal).await;
@@ -223,7 +223,7 @@ impl Container {
         }
         loop {
             self.kill("SIGKILL").await;
-            // A daemon that was away may not have heard it.
+            // Retry, since an unavailable daemon may have missed the signal.
             if tokio::time::timeout(RETRY, &mut ended).await.is_ok() {
                 return;
             }
@@ -247,7 +247,7 @@ impl Follower {
         let last = {
             let mut ended = std::pin::pin!(end(&docker, &id));
             loop {
-                // Neither is given up: a copy that is cut off may stand in the middle of a line.
+                // Neither future is dropped: cancelling the copy could cut a line in half.
                 let mut copy = std::pin::pin!(self.copy_logs());
                 tokio::select! {
                     biased;
@@ -263,7 +263,7 @@ impl Follower {
                 }
             }
         };
-        // The daemon may have ended its answer before the end of the log.
+        // The daemon may have ended its response before the end of the log.
         finish_log(&id, self.copy_logs()).await;
         self.logs.close();
         let message = files::message(&self.message);
@@ -273,7 +273,7 @@ impl Follower {
         self.state.send_replace(exited(last, message, started_at, Timestamp::now()));
     }
 
-    /// Copies the log as far as it goes; for a container that runs, until the daemon ends the answer.
+    /// Copies the log to its end or, for a running container, until the daemon ends the response.
     async fn copy_logs(&mut self) {
         let since = self.logged.time.map_or(0, |time| i32::try_from(time.as_second()).unwrap_or(0));
         let options = LogsOptions {
@@ -295,7 +295,7 @@ impl Follower {
         let before = &mut already;
         while let Some(Ok(piece)) = output.next().await {
             match piece {
-                // Each piece is a line, or a part of a long one.
+                // Each chunk is a line, or part of a long one.
                 LogOutput::StdErr { message } => self.copy_line(&mut writers.1, &message, before).await,
                 LogOutput::StdOut { message } => self.copy_line(&mut writers.0, &message, before).await,
                 LogOutput::Console { .. } | LogOutput::StdIn { .. } => {}
@@ -305,7 +305,7 @@ impl Follower {
         writers.1.end();
     }
 
-    /// Copies a line that begins with its time, unless it was there `before`.
+    /// Copies a line that starts with its timestamp, unless `before` shows that it was already copied.
     async fn copy_line(&mut self, writer: &mut Writer, line: &[u8], before: &mut LogCursor) {
         let at = line.iter().position(|byte| *byte == b' ').unwrap_or(line.len());
         let said = std::str::from_utf8(&line[..at]).ok().and_then(|text| text.parse::<Timestamp>().ok());
@@ -315,7 +315,7 @@ impl Follower {
     }
 }
 
-/// Waits for a copy of the log of a container that has ended, but not for ever.
+/// Waits, with a timeout, for the log of an exited container to be copied.
 async fn finish_log(id: &str, copy: impl Future<Output = ()>) {
     if tokio::time::timeout(FINAL_LOG_TIMEOUT, copy).await.is_err() {
         tracing::warn!(container = id, "timed out reading the end of the container's log");
@@ -332,12 +332,12 @@ async fn write(logs: &LogSink, writer: &mut Writer, said: Timestamp, mut line: &
     }
 }
 
-/// Waits for the end of a container, however often the daemon goes away meanwhile. `None` if it was removed.
+/// Waits for a container to exit, retrying across daemon outages. `None` if it was removed.
 pub(crate) async fn end(docker: &Docker, id: &str) -> Option<ContainerState> {
     loop {
         let options = WaitContainerOptions { condition: "not-running".to_owned() };
         let mut wait = docker.inner.client.wait_container(id, Some(options));
-        // Also an exit code other than 0 is an error here; what counts is what the daemon then says.
+        // The result is ignored, since a non-zero exit code is an error too. The inspect call is authoritative.
         wait.next().await;
         match docker.inner.client.inspect_container(id, None).await {
             Ok(found) => match found.state {
@@ -351,7 +351,7 @@ pub(crate) async fn end(docker: &Docker, id: &str) -> Option<ContainerState> {
     }
 }
 
-/// How a container ended, from what the daemon says and what it left to say itself.
+/// Builds the exit state from the daemon's state and the termination message.
 fn exited(last: Option<ContainerState>, message: String, started_at: Timestamp, now: Timestamp) -> State {
     let Some(last) = last else {
         let message = "The container was removed".to_owned();
@@ -374,7 +374,7 @@ fn exited(last: Option<ContainerState>, message: String, started_at: Timestamp, 
     }
 }
 
-/// A time as the daemon writes it; the year 1 means never.
+/// Parses a timestamp from the daemon, where the year 1 means never.
 fn time(text: Option<&str>) -> Option<Timestamp> {
     text?.parse::<Timestamp>().ok().filter(|time| *time > Timestamp::UNIX_EPOCH)
 }
@@ -393,7 +393,7 @@ impl std::fmt::Debug for Container {
     }
 }
 
-/// Gives names to the parts of volumes among these mounts, as the daemon needs them.
+/// Creates bind mounts for the subpaths among these mounts, since the daemon needs paths rather than descriptors.
 fn name_parts(home: &Path, mounts: &mut [Mount]) -> Result<Vec<BindMount>, DockerError> {
     let parts = mounts.iter_mut().filter(|mount| mount.held.is_some()).map(|mount| {
         let part = BindMount::new(home, &mount.host_path);

@@ -11,59 +11,59 @@ use k8s_openapi::api::core::v1::{Container as Declared, Pod};
 
 use crate::{ATTEMPT, CONTAINER_NAME, HOME, KIND, POD_NAME, POD_NAMESPACE, POD_UID, files, pause, security};
 
-/// The daemon's own copy of a log only bridges the time that the agent is away.
+/// The daemon's copy of a log only has to cover the agent's downtime.
 const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "2")];
-/// The length of a period in which processor time is counted, in microseconds.
+/// The CFS period, in microseconds.
 pub(crate) const CPU_PERIOD: i64 = 100_000;
 
-/// A container to make.
+/// The parameters for creating a container.
 pub struct ContainerSpec<'a> {
     /// Its pod.
     pub pod: &'a Pod,
-    /// As the pod declares it.
+    /// The container's definition in the pod spec.
     pub declared: &'a Declared,
-    /// Which run of it: 0 is the first.
+    /// The attempt number, starting at 0.
     pub attempt: u32,
-    /// What it is made of.
+    /// Its image.
     pub image: &'a Image,
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// The environment, complete.
+    /// The complete environment.
     pub env: Vec<(String, String)>,
-    /// What it sees of the machine's files.
+    /// The host paths to mount.
     pub mounts: Vec<Mount>,
-    /// What it may use.
+    /// Its resource limits.
     pub limits: Limits,
-    /// The daemon's id of a container whose processes it is to see.
+    /// The daemon's ID of a container whose PID namespace it joins.
     pub beside: Option<&'a str>,
 }
 
-/// What a container may use of the machine, and what it asks for.
+/// A container's resource limits and requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Limits {
-    /// In bytes.
+    /// The memory limit, in bytes.
     pub memory: Option<u64>,
-    /// In thousandths of a core.
+    /// The CPU limit, in millicores.
     pub cpu_millis: Option<u32>,
-    /// In thousandths of a core: its share when all want more than there is.
+    /// The CPU request in millicores, which determines its share under contention.
     pub cpu_request_millis: u32,
-    /// How early the kernel ends it when the machine's memory is short: 1000 is first, -1000 never.
+    /// The OOM score adjustment: 1000 is killed first, -1000 never.
     pub oom_score: i64,
 }
 
-/// How a pod comes to its network.
+/// The source of a pod's network namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Network {
-    /// It uses the machine's.
+    /// The host network.
     OfMachine,
-    /// Its sandbox makes one.
+    /// The sandbox creates it.
     BySandbox,
-    /// The daemon makes one.
+    /// The daemon creates it.
     ByDaemon,
 }
 
 impl Network {
-    /// As the pod needs it: parameters of a network can be set by the daemon only, on one that it made.
+    /// Chooses the mode for a pod. Only the daemon can set network sysctls, and only in a namespace that it created.
     pub(crate) fn of(pod: &Pod) -> Network {
         match spec(pod).host_network {
             Some(true) => Network::OfMachine,
@@ -73,14 +73,14 @@ impl Network {
     }
 }
 
-/// The kernel's parameters that the pod sets, by the names that the daemon knows.
+/// The pod's sysctls, with names in the form that the daemon accepts.
 fn sysctls(pod: &Pod) -> HashMap<String, String> {
     let security = spec(pod).security_context.as_ref();
     let sysctls = security.and_then(|security| security.sysctls.as_ref()).into_iter().flatten();
     sysctls.map(|one| (dotted(&one.name), one.value.clone())).collect()
 }
 
-/// As in sysctl.d(5): where a slash comes before any dot, the two change places.
+/// As in sysctl.d(5): if the first separator is a slash, slashes and dots are swapped.
 fn dotted(name: &str) -> String {
     if name.matches(['.', '/']).next() != Some("/") {
         return name.to_owned();
@@ -107,13 +107,13 @@ pub(crate) fn sandbox(pod: &Pod, home: &Path, network: Network) -> ContainerCrea
         ipc_mode: Some(if spec(pod).host_ipc == Some(true) { "host" } else { "shareable" }.to_owned()),
         userns_mode: userns_mode(pod),
         cap_drop: Some(vec!["ALL".to_owned()]),
-        // It gives them up as soon as the network is there.
+        // The sandbox drops these capabilities once it has created the network.
         cap_add: makes_network.then(|| rights.to_vec()),
         readonly_rootfs: Some(true),
         security_opt: Some(vec!["no-new-privileges".to_owned()]),
         sysctls: Some(sysctls(pod)).filter(|sysctls| !sysctls.is_empty()),
         log_config: Some(HostConfigLogConfig { typ: Some("none".to_owned()), config: None }),
-        // As upstream: all else in the pod goes before it.
+        // As upstream: the OOM killer picks every other container of the pod first.
         oom_score_adj: Some(-998),
         ..Default::default()
     };
@@ -129,7 +129,7 @@ pub(crate) fn sandbox(pod: &Pod, home: &Path, network: Network) -> ContainerCrea
     }
 }
 
-/// A container of the pod, in the networks of its sandbox.
+/// The create request for a container that joins its sandbox's namespaces.
 pub(crate) fn container(
     wanted: &ContainerSpec<'_>,
     home: &Path,
@@ -152,7 +152,7 @@ pub(crate) fn container(
         working_dir: declared.working_dir.clone().filter(|folder| !folder.is_empty()),
         user,
         stop_signal: declared.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()),
-        // Probes decide on health: the check of the image is never run.
+        // Probes determine health, so the image's health check is disabled.
         healthcheck: Some(HealthConfig { test: Some(vec!["NONE".to_owned()]), ..Default::default() }),
         tty: declared.tty,
         open_stdin: declared.stdin,
@@ -196,7 +196,7 @@ fn host_config(wanted: &ContainerSpec<'_>, home: &Path, sandbox: &str) -> HostCo
         userns_mode: userns_mode(wanted.pod),
         binds: Some(binds(wanted, home)),
         memory,
-        // No swap beyond it.
+        // No swap in addition to the memory limit.
         memory_swap: memory,
         cpu_period: wanted.limits.cpu_millis.map(|_| CPU_PERIOD),
         cpu_quota: wanted.limits.cpu_millis.map(cpu_quota),
@@ -218,7 +218,7 @@ fn host_config(wanted: &ContainerSpec<'_>, home: &Path, sandbox: &str) -> HostCo
     }
 }
 
-/// The daemon cuts what [`binds`] gives it at each colon.
+/// Rejects paths with a colon: the daemon splits the entries of [`binds`] at each one.
 fn check_paths(wanted: &ContainerSpec<'_>) -> Result<(), String> {
     let inside = wanted.mounts.iter().map(|mount| &mount.guest_path);
     let inside = inside.chain(&wanted.declared.termination_message_path).map(Path::new);

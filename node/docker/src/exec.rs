@@ -11,9 +11,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use crate::{Docker, told};
 
-/// What a probe or hook may say; more is read and dropped.
+/// Maximum output of a probe or hook; the rest is read and discarded.
 const OUTPUT_BYTES: usize = 10 * 1024;
-/// How long the daemon may take to name the process of a program that is to be killed.
+/// Timeout for the daemon to report the PID of a program to kill.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs programs in one container.
@@ -28,7 +28,7 @@ impl ExecClient {
         Self { docker, container }
     }
 
-    /// Runs a program to its end, or kills it after `timeout`. `Err` says why it could not be run.
+    /// Runs a program to completion, or kills it after `timeout`. `Err` is the reason why it could not be run.
     pub(crate) async fn run(&self, command: &[String], timeout: Duration) -> Result<ExecOutput, String> {
         let mut made = None;
         if let Ok(done) = tokio::time::timeout(timeout, self.run_to_end(command, &mut made)).await {
@@ -42,12 +42,12 @@ impl ExecClient {
         Err(format!("command {:?} timed out", command.join(" ")))
     }
 
-    /// Kills a program, for which the daemon has no call. `None` if it was not.
+    /// Kills a program directly, since the daemon has no API for it. `None` if it was not killed.
     async fn kill(&self, id: &str) -> Option<()> {
         let pid = self.pid(id).await?;
-        // Held before it is looked at: the signal goes to this process or to none, whoever gets its number.
+        // Open the pidfd before the checks, so that the signal cannot reach another process if the PID is reused.
         let process = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
-        // The number means another process here if the daemon is in another namespace, or the program has just ended.
+        // The PID refers to another process if the daemon is in another PID namespace, or the program has just exited.
         let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
         if !groups.contains(&self.container) || self.pid(id).await != Some(pid) {
             return None;
@@ -55,13 +55,13 @@ impl ExecClient {
         pidfd_send_signal(process, Signal::KILL).ok()
     }
 
-    /// The daemon's number for the process of a program, while that runs.
+    /// The PID that the daemon reports for a running program.
     async fn pid(&self, id: &str) -> Option<i32> {
         let found = self.docker.inner.client.inspect_exec(id).await.ok()?;
         i32::try_from(found.pid?).ok().filter(|pid| *pid > 0 && found.running == Some(true))
     }
 
-    /// Leaves the daemon's id of the program in `made`, for who gives up.
+    /// Stores the exec ID in `made`, so that the caller can kill the program after a timeout.
     async fn run_to_end(&self, command: &[String], made: &mut Option<String>) -> Result<ExecOutput, String> {
         let client = &self.docker.inner.client;
         let config = ExecConfig {

@@ -12,9 +12,9 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::DockerError;
 
-/// A termination message is cut here, as upstream.
+/// Termination messages are truncated to this length, as upstream.
 const MESSAGE_BYTES: u64 = 4096;
-/// The kernel takes no longer host name.
+/// The kernel's maximum host name length.
 const HOSTNAME_BYTES: usize = 64;
 
 /// The pod's host name.
@@ -23,7 +23,7 @@ pub fn hostname(pod: &Pod) -> String {
     full.unwrap_or_else(|| short_name(pod))
 }
 
-/// Refuses a pod whose host name the kernel would not take.
+/// Rejects a pod whose host name the kernel would not accept.
 pub(crate) fn check_hostname(pod: &Pod) -> Result<(), String> {
     let name = hostname(pod);
     if name.len() > HOSTNAME_BYTES && spec(pod).host_network != Some(true) {
@@ -45,12 +45,12 @@ fn full_name(pod: &Pod) -> Option<String> {
 fn short_name(pod: &Pod) -> String {
     let given = spec(pod).hostname.clone().filter(|name| !name.is_empty());
     let mut name = given.or_else(|| pod.metadata.name.clone()).unwrap_or_default();
-    // The kernel's limit; a name must not end in a sign that only joins.
+    // The limit of a DNS label. A name must not end in a hyphen or a dot.
     name.truncate(63);
     name.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// `/etc/hosts` as upstream writes it: on the machine's network it begins with the file `of_machine`.
+/// `/etc/hosts` as upstream writes it. On the host network it starts with the host's file, `of_machine`.
 pub(crate) fn hosts(pod: &Pod, address: IpAddr, of_machine: impl FnOnce() -> String) -> String {
     let mut text = "# Kubernetes-managed hosts file.\n".to_owned();
     let (name, spec) = (short_name(pod), spec(pod));
@@ -70,14 +70,14 @@ pub(crate) fn hosts(pod: &Pod, address: IpAddr, of_machine: impl FnOnce() -> Str
     text
 }
 
-/// `/etc/resolv.conf` by the pod's DNS policy, which may begin with the file `of_machine`.
+/// `/etc/resolv.conf` for the pod's DNS policy, which may be based on the host's file, `of_machine`.
 pub(crate) fn resolv_conf(pod: &Pod, of_machine: impl FnOnce() -> String) -> String {
     let spec = spec(pod);
     let (mut servers, mut searches, mut options) = match spec.dns_policy.as_deref() {
         Some("None") => (vec![], vec![], vec![]),
-        // On the machine's own network nobody answers cluster names.
+        // Cluster DNS is not available on the host network.
         _ if spec.host_network == Some(true) => settings(&of_machine()),
-        // The machine's name servers cannot be reached from the pod's network; ours asks in their place.
+        // The host's name servers are unreachable from the pod's network, so ours forwards the queries.
         Some("Default") => (vec![NAME_SERVER.to_owned()], vec![], vec![]),
         _ => {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -94,7 +94,7 @@ pub(crate) fn resolv_conf(pod: &Pod, of_machine: impl FnOnce() -> String) -> Str
         searches.extend(more.searches.iter().flatten().cloned());
         for option in more.options.iter().flatten() {
             let Some(name) = option.name.as_deref() else { continue };
-            // Of two of a name, some resolvers take the first.
+            // Some resolvers use the first of two options with the same name.
             options.retain(|other| other.split(':').next() != Some(name));
             let value = option.value.as_ref().filter(|value| !value.is_empty());
             options.push(value.map_or_else(|| name.to_owned(), |value| format!("{name}:{value}")));
@@ -132,7 +132,7 @@ fn settings(text: &str) -> (Vec<String>, Vec<String>, Vec<String>) {
     (servers, searches, options)
 }
 
-/// Writes a file, and the folder it is in.
+/// Writes a file, creating its directory.
 pub(crate) fn write(path: &Path, content: &str) -> Result<(), DockerError> {
     let file = |source| DockerError::File { path: path.to_owned(), source };
     if let Some(folder) = path.parent() {
@@ -141,7 +141,7 @@ pub(crate) fn write(path: &Path, content: &str) -> Result<(), DockerError> {
     std::fs::write(path, content).map_err(file)
 }
 
-/// An empty file that any user of a container may write.
+/// Creates an empty file that any user in a container may write.
 pub(crate) fn writable(path: &Path) -> Result<(), DockerError> {
     write(path, "")?;
     let anyone = std::os::unix::fs::PermissionsExt::from_mode(0o666);
@@ -149,7 +149,7 @@ pub(crate) fn writable(path: &Path) -> Result<(), DockerError> {
         .map_err(|source| DockerError::File { path: path.to_owned(), source })
 }
 
-/// What the container left to say; empty if nothing.
+/// Reads the termination message; empty if there is none.
 pub(crate) fn message(path: &Path) -> String {
     let read = || -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
@@ -159,7 +159,7 @@ pub(crate) fn message(path: &Path) -> String {
     read().map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
 }
 
-/// Where the message of a run of a container is.
+/// The path of the termination message of one run of a container.
 pub(crate) fn message_path(folder: &Path, uid: &str, container: &str, attempt: u32) -> PathBuf {
     folder.join(uid).join(format!("{container}-{attempt}"))
 }

@@ -17,7 +17,7 @@ use tokio_util::io::ReaderStream;
 use crate::pull::{PullMonitor, SILENCE};
 use crate::{Docker, DockerError, PING_TIMEOUT, is_missing, told};
 
-/// Names of one image that a Node lists, as upstream.
+/// Maximum names per image in a Node's status, as upstream.
 const NAMES: usize = 5;
 
 impl Docker {
@@ -29,7 +29,8 @@ impl Docker {
             Err(error) => return Err(error.into()),
         };
         let id = found.id.unwrap_or_default();
-        // The daemon also finds an image by any prefix of its id, which would bypass the rights to the cluster's images.
+        // The daemon also finds an image by any prefix of its ID, which would bypass access control for the cluster's
+        // images.
         let mut names = found.repo_tags.iter().chain(&found.repo_digests).flatten();
         let is_by_id = id.trim_start_matches("sha256:").starts_with(name.trim_start_matches("sha256:"));
         if is_by_id && names.all(|own| own.starts_with(&format!("{CLUSTER_REGISTRY}/"))) {
@@ -53,15 +54,15 @@ impl Docker {
         }))
     }
 
-    /// All images of the daemon that have a name; `None` if it does not tell soon.
+    /// All named images in the daemon; `None` if it does not respond in time.
     pub async fn images(&self) -> Option<Vec<ContainerImage>> {
         let all = self.inner.client.list_images(None::<ListImagesOptions>);
         let all = tokio::time::timeout(PING_TIMEOUT, all).await.ok()?.ok()?;
         Some(all.into_iter().filter_map(|one| listed(one.repo_tags, one.repo_digests, one.size)).collect())
     }
 
-    /// Has the daemon pull an image, with one of `logins` after the other while it is refused. `tell` hears how far a
-    /// long pull is.
+    /// Pulls an image through the daemon, trying each of `logins` until one is accepted. `tell` receives progress
+    /// messages during a long pull.
     pub async fn pull(
         &self,
         name: &str,
@@ -71,7 +72,7 @@ impl Docker {
         let mut logins = logins.iter();
         loop {
             match self.pull_as(name, logins.next(), &tell).await {
-                // The daemon tells a denial in words only, and each registry has its own.
+                // The daemon reports a denial only as text, which differs between registries.
                 Err(PullError::Refused(_)) if !logins.as_slice().is_empty() => {}
                 other => return other,
             }
@@ -96,7 +97,7 @@ impl Docker {
             tag: Some(tag.to_owned()),
             ..Default::default()
         };
-        // Giving up ends the connection, and with it the daemon's work.
+        // Dropping the stream closes the connection, which cancels the daemon's pull.
         let mut progress = self.inner.client.create_image(Some(options), None, credentials);
         let mut watch = PullMonitor::new(Instant::now());
         loop {
@@ -112,13 +113,13 @@ impl Docker {
         self.pulled(name).await
     }
 
-    /// What the daemon's disk has left; without limit where that cannot be told.
+    /// Free space on the daemon's disk; unlimited if it cannot be determined.
     fn free_bytes(&self) -> u64 {
         let disk = rustix::fs::statvfs(&self.inner.data);
         disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// Gives the daemon an image as `docker save` writes it.
+    /// Loads an image in `docker save` format into the daemon.
     pub async fn load(
         &self,
         name: &str,
@@ -140,7 +141,7 @@ impl Docker {
         })
     }
 
-    /// The machine's architecture, in Go's words.
+    /// The machine's architecture, as a `GOARCH` value.
     pub fn architecture(&self) -> &str {
         &self.inner.architecture
     }
@@ -157,13 +158,13 @@ impl Daemon for Docker {
 
     async fn take(&self, name: &str, tar: File) -> Result<Image, PullError> {
         let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(tar), 256 * 1024);
-        // A daemon that gets less than the whole refuses it.
+        // The daemon rejects a truncated archive.
         let pieces = pieces.take_while(|piece| ready(piece.is_ok())).filter_map(|piece| ready(piece.ok()));
         self.load(name, pieces).await
     }
 }
 
-/// An image as a Node lists it. Tags come first, as pods name those; the daemon's own order may change.
+/// Converts an image for a Node's status. Tags come first, since pods refer to those; the daemon's order is not stable.
 fn listed(mut tags: Vec<String>, mut digests: Vec<String>, size: i64) -> Option<ContainerImage> {
     tags.sort_unstable();
     digests.sort_unstable();
@@ -175,11 +176,11 @@ fn listed(mut tags: Vec<String>, mut digests: Vec<String>, size: i64) -> Option<
 fn refused(error: ApiError) -> PullError {
     let text = told(&error);
     let text = match &error {
-        // Errors in the midst of a pull come as a part of its progress.
+        // Errors during a pull arrive in the progress stream.
         ApiError::DockerStreamError { error } => error.clone(),
         _ => text,
     };
-    // The daemon tells the cause in words only.
+    // The daemon reports the cause only as text.
     let unavailable =
         ["connection refused", "no such host", "i/o timeout", "Client.Timeout", "TLS handshake timeout"];
     if unavailable.iter().any(|word| text.contains(word)) {

@@ -42,7 +42,7 @@ pub use self::files::hostname;
 pub use self::sandbox::Sandbox;
 pub use isopod_images::daemon::{Image, PullError};
 
-/// Where the daemon listens unless told otherwise.
+/// The daemon's default socket.
 pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 
 const HOME: &str = "dev.isopod.home";
@@ -53,26 +53,26 @@ const POD_NAME: &str = "io.kubernetes.pod.name";
 const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 
-/// Seconds that a call may take; pulls and waits are streams and have none.
+/// Timeout for a call, in seconds. Pulls and waits are streams and have none.
 const CALL_SECONDS: u64 = 120;
 
-/// A daemon that is asked whether it is there has this long to say so.
+/// Timeout for a ping of the daemon.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Which Docker daemon a node uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Choice {
-    /// None.
+    /// Do not use Docker.
     #[default]
     Never,
-    /// The one at this socket, if it answers.
+    /// Use the daemon at this socket if it responds.
     IfThere(PathBuf),
-    /// The one at this socket; without it the node does not start.
+    /// Use the daemon at this socket, and fail to start without it.
     At(PathBuf),
 }
 
 impl Choice {
-    /// By what a person says: a socket, `none`, or nothing, which means the usual place if something is there.
+    /// Parses the user's setting: a socket, `none`, or no value, which selects the default socket if it exists.
     pub fn of(said: Option<&str>) -> Self {
         match said {
             Some("none") => Self::Never,
@@ -98,57 +98,56 @@ pub struct Docker {
 
 struct Inner {
     client: bollard::Docker,
-    /// Where the daemon listens.
     socket: PathBuf,
-    /// Where files are kept that are mounted into containers; also what tells this node's containers from others'.
+    /// The directory for files mounted into containers. It also distinguishes this node's containers from others.
     folder: PathBuf,
-    /// Where the daemon keeps images.
+    /// The daemon's data root, where it stores images.
     data: PathBuf,
     version: String,
     architecture: String,
     /// The daemon's security features, such as `name=apparmor`.
     security_options: Vec<String>,
     local: LocalPods,
-    /// Whether sandboxes can, with this daemon; known from the first one on.
+    /// Whether sandboxes can create their own network namespace with this daemon; determined by the first sandbox.
     sandboxes_make_networks: OnceLock<bool>,
-    /// Pods that have, or may have, something in the daemon.
+    /// Pods that have, or may have, containers in the daemon.
     pods: Mutex<HashMap<String, sandbox::SandboxSlot>>,
-    /// How often a pod's sandbox was found dead, for those where it was.
+    /// How often each pod's sandbox was found dead. Pods with a count of zero have no entry.
     renewals: Mutex<HashMap<String, u32>>,
 }
 
-/// Why Docker cannot be used, or did not do what it was asked to.
+/// Why Docker is unusable, or an operation failed.
 #[derive(Debug, Error)]
 pub enum DockerError {
-    /// Nothing listens there, or no Docker daemon.
+    /// No Docker daemon listens on the socket.
     #[error("failed to connect to the Docker daemon at {socket}: {reason}")]
     Unreachable {
         /// The socket.
         socket: PathBuf,
-        /// What happened instead.
+        /// The connection error.
         reason: String,
     },
-    /// This process lacks a right.
+    /// This process lacks a required privilege.
     #[error(
         "failed to enter a network namespace ({reason}): the node must run as root to run Docker \
          containers; pass --docker none to run without them"
     )]
     NotAllowed {
-        /// The kernel's reason.
+        /// The kernel's error.
         reason: String,
     },
-    /// The daemon refused, or did not answer.
+    /// The daemon rejected the request, or did not respond.
     #[error("{0}")]
     Call(String),
-    /// The daemon made the container, and says that it cannot run.
+    /// The daemon created the container, but failed to start it.
     #[error("{0}")]
     CannotRun(String),
     /// A file for a container could not be written.
     #[error("{path}: {source}")]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -159,7 +158,7 @@ impl From<ApiError> for DockerError {
     }
 }
 
-/// What the daemon said, without the words of the library around it.
+/// The daemon's error message, without the client library's wrapping.
 fn told(error: &ApiError) -> String {
     match error {
         ApiError::DockerResponseServerError { message, .. } => message.clone(),
@@ -176,16 +175,16 @@ fn is_missing(error: &ApiError) -> bool {
     matches!(error, ApiError::DockerResponseServerError { status_code: 404, .. })
 }
 
-/// A container that an earlier life of the agent made.
+/// A container created by a previous run of the agent.
 pub struct Found {
     id: String,
-    /// It was made, but never started.
+    /// It was created, but never started.
     pub unstarted: bool,
 }
 
 impl Docker {
-    /// Connects to the daemon at `socket`. Files for containers are kept in `folder`; pods get their networks into
-    /// `local`.
+    /// Connects to the daemon at `socket`. Files for containers are stored in `folder`, and pods' network namespaces
+    /// are registered in `local`.
     pub async fn connect(socket: &Path, folder: PathBuf, local: LocalPods) -> Result<Self, DockerError> {
         let unreachable =
             |error: ApiError| DockerError::Unreachable { socket: socket.to_owned(), reason: told(&error) };
@@ -226,7 +225,7 @@ impl Docker {
         Ok(docker)
     }
 
-    /// Whether the daemon answers now.
+    /// Whether the daemon responds to a ping.
     pub async fn answers(&self) -> bool {
         tokio::time::timeout(PING_TIMEOUT, self.inner.client.ping()).await.is_ok_and(|pong| pong.is_ok())
     }
@@ -236,7 +235,7 @@ impl Docker {
         &self.inner.version
     }
 
-    /// Notes the pods of which an earlier life of the agent left something.
+    /// Records the pods that have containers from a previous run of the agent.
     async fn recall(&self) -> Result<(), DockerError> {
         for (uid, ..) in self.listed(&[]).await? {
             lock(&self.inner.pods).entry(uid).or_default();
@@ -244,12 +243,12 @@ impl Docker {
         Ok(())
     }
 
-    /// Whether the pod has, or may have, something in the daemon.
+    /// Whether the pod has, or may have, containers in the daemon.
     pub fn knows(&self, uid: &str) -> bool {
         lock(&self.inner.pods).contains_key(uid)
     }
 
-    /// The container of this run, if an earlier life of the agent made it.
+    /// Finds the container for this attempt, if a previous run of the agent created it.
     pub async fn find(&self, uid: &str, name: &str, attempt: u32) -> Result<Option<Found>, DockerError> {
         let labels =
             [format!("{POD_UID}={uid}"), format!("{CONTAINER_NAME}={name}"), format!("{ATTEMPT}={attempt}")];
@@ -257,7 +256,7 @@ impl Docker {
         Ok(found.map(|(_, id, unstarted)| Found { id, unstarted }))
     }
 
-    /// Removes what other runs of this container left.
+    /// Removes the Docker containers left by other attempts of this container.
     pub async fn remove_others(&self, uid: &str, name: &str) -> Result<(), DockerError> {
         let labels = [format!("{POD_UID}={uid}"), format!("{CONTAINER_NAME}={name}")];
         for (_, id, _) in self.listed(&labels).await? {
@@ -266,7 +265,7 @@ impl Docker {
         Ok(())
     }
 
-    /// Ends the network of a pod that has ended. What its containers left stays for whoever looks into it.
+    /// Removes the sandbox of a terminated pod. Its other containers remain for inspection.
     pub async fn end_sandbox(&self, pod: &Pod) -> Result<(), DockerError> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let Some(place) = lock(&self.inner.pods).get(uid).cloned() else { return Ok(()) };
@@ -275,7 +274,7 @@ impl Docker {
         self.remove(&names::sandbox_name(pod)).await
     }
 
-    /// Ends and removes all that the pod has in the daemon.
+    /// Stops and removes all of the pod's containers and files.
     pub async fn remove_pod(&self, uid: &str) -> Result<(), DockerError> {
         if !self.knows(uid) {
             return Ok(());
@@ -295,18 +294,18 @@ impl Docker {
         }
     }
 
-    /// Where the files lie that the containers of a pod have as `/etc/hosts`, `/etc/resolv.conf` and for their last message.
+    /// The directory with the pod's `/etc/hosts`, `/etc/resolv.conf` and termination message files.
     pub fn pod_folder(&self, uid: &str) -> PathBuf {
         self.inner.folder.join(uid)
     }
 
-    /// The uids of pods other than these that have, or may have, something in the daemon.
+    /// The UIDs of pods that are not in `known` and have, or may have, containers in the daemon.
     pub fn unknown_pods(&self, known: &HashSet<String>) -> Vec<String> {
         lock(&self.inner.pods).keys().filter(|uid| !known.contains(*uid)).cloned().collect()
     }
 
-    /// Bytes that each of this node's containers wrote into its own file system, also those that have ended: by the
-    /// pod's uid, and then by the runtime's name for the container.
+    /// The size of the writable layer of each of this node's containers, including exited ones, by pod UID and
+    /// container ID.
     pub async fn written(&self) -> Result<HashMap<String, HashMap<String, u64>>, DockerError> {
         let own = vec![format!("{HOME}={}", self.inner.folder.display())];
         let filters = Some(HashMap::from([("label".to_owned(), own)]));
@@ -322,7 +321,7 @@ impl Docker {
         Ok(written)
     }
 
-    /// This node's containers with these labels: pod, id, and whether they were never started.
+    /// Lists this node's containers with these labels, as pod UID, container ID, and whether it was never started.
     async fn listed(&self, labels: &[String]) -> Result<Vec<(String, String, bool)>, DockerError> {
         let mut wanted = vec![format!("{HOME}={}", self.inner.folder.display())];
         wanted.extend_from_slice(labels);

@@ -4,17 +4,17 @@ use std::cmp::Ordering;
 
 use jiff::Timestamp;
 
-/// A place in the daemon's log. A time alone names none: all parts of a long line bear the same.
+/// A position in the daemon's log. A timestamp alone is ambiguous, since all parts of a long line share one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogCursor {
-    /// The latest time that was copied.
+    /// The latest timestamp that was copied.
     pub(crate) time: Option<Timestamp>,
-    /// How many records of that time were.
+    /// The number of copied records with that timestamp.
     records: usize,
 }
 
 impl LogCursor {
-    /// All that was said up to this time, or nothing.
+    /// The position after all records up to `time`, or the start of the log.
     pub(crate) fn up_to(time: Option<Timestamp>) -> Self {
         Self { time, records: usize::MAX }
     }
@@ -28,7 +28,8 @@ impl LogCursor {
         }
     }
 
-    /// Whether the next record of a new reading lies before this place. It counts them off, so it is asked of a copy.
+    /// Whether the next record of a re-read log precedes this position. This counts the records down, so call it on a
+    /// copy.
     pub(crate) fn skips(&mut self, said: Timestamp) -> bool {
         if Some(said) == self.time && self.records > 0 {
             self.records -= 1;

@@ -2,12 +2,12 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// The name of a pod's sandbox, which its containers know it by.
+/// The name of a pod's sandbox, by which its containers refer to it.
 pub(crate) fn sandbox_name(pod: &Pod) -> String {
     container_name(pod, "POD", 0)
 }
 
-/// As a person sees it in `docker ps`.
+/// The name shown by `docker ps`.
 pub(crate) fn container_name(pod: &Pod, container: &str, attempt: u32) -> String {
     let meta = &pod.metadata;
     let text = |value: &Option<String>| value.clone().unwrap_or_default();

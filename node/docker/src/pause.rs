@@ -19,9 +19,9 @@ use isopod_images::archive;
 
 /// The image's name in the Docker daemon.
 pub(crate) const IMAGE: &str = "isopod.local/pause:3";
-/// The argument with which the program makes a network of its own.
+/// The argument that makes the program create its own network namespace.
 pub(crate) const OWN_NETWORK: &str = "own-network";
-/// The user and group as which it waits.
+/// The user and group ID that the program drops to.
 pub(crate) const NOBODY: u32 = 65_535;
 
 const BASE: u64 = 0x40_0000;
@@ -41,13 +41,13 @@ const X86_64: Pause = Pause { architecture: "amd64", machine: 62, code: include_
 const AARCH64: Pause =
     Pause { architecture: "arm64", machine: 183, code: include_bytes!("pause/aarch64.bin") };
 
-/// The image as `docker load` takes it. `None` for an unsupported architecture.
+/// The image in `docker load` format. `None` for an unsupported architecture.
 pub(crate) fn image(architecture: &str) -> Option<io::Result<Vec<u8>>> {
     let pause = [X86_64, AARCH64].into_iter().find(|pause| pause.architecture == architecture)?;
     Some(archive::of_program(IMAGE, architecture, "pause", &program(&pause)))
 }
 
-/// An ELF file of one segment that holds all of it.
+/// Builds an ELF file with a single segment that covers the whole file.
 fn program(&Pause { machine, code, .. }: &Pause) -> Vec<u8> {
     let size = (HEADERS + code.len()) as u64;
     let mut file = Vec::with_capacity(HEADERS + code.len());
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(status(pid, "CapEff:", 16), 0);
     }
 
-    /// Runs the program as root of a user namespace that has only so many group and user ids.
+    /// Runs the program as root in a user namespace with only the given numbers of group and user IDs.
     fn start_confined(cpu: &str, path: &Path, setgroups: &str, gids: u32, uids: u32) -> Running {
         let mut command = Command::new("unshare");
         command.args(["--user", "sh", "-c", r#"echo && read -r _ && exec "$@""#, "sh"]);

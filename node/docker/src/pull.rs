@@ -9,40 +9,39 @@ use std::time::Duration;
 use bollard::models::CreateImageInfo;
 use tokio::time::Instant;
 
-/// A layer whose registry does not say its size may have this.
+/// Size limit for a layer whose size the registry does not report.
 const UNSIZED_BYTES: u64 = 512 << 20;
-/// A daemon that says nothing for this long waits for a registry that does not answer.
+/// If the daemon reports no progress for this long, the registry is considered unresponsive.
 pub(crate) const SILENCE: Duration = Duration::from_secs(180);
-/// What is downloaded is judged each time that this has passed ...
+/// The interval over which the download rate is measured.
 const WINDOW: Duration = Duration::from_secs(60);
-/// ... and given up if it was less.
+/// A pull is aborted if it downloads fewer bytes than this per interval.
 const LEAST_BYTES: u64 = 512 << 10;
-/// A long pull is told of after this, then each time that twice as much has passed.
+/// Delay before the first progress report of a long pull. The interval doubles after each report.
 const TOLD_AFTER: Duration = Duration::from_secs(15);
 
-/// A pull under way.
+/// The state of a pull in progress.
 pub(crate) struct PullMonitor {
-    /// Bytes that are there and bytes in all, by layer; 0 in all is not known.
+    /// Downloaded and total bytes, by layer. A total of 0 means unknown.
     layers: HashMap<String, (u64, u64)>,
-    /// Since when bytes are counted, and how many there were then.
+    /// The start of the current interval, and the bytes downloaded by then.
     window: (Instant, u64),
     tell_at: Instant,
     tell_again_after: Duration,
 }
 
 impl PullMonitor {
-    /// A pull that begins now.
     pub(crate) fn new(now: Instant) -> Self {
         let (tell_at, tell_again_after) = (now + TOLD_AFTER, TOLD_AFTER * 2);
         Self { layers: HashMap::new(), window: (now, 0), tell_at, tell_again_after }
     }
 
-    /// Takes in what the daemon tells. An error says why the pull is to be given up; `free` are the bytes that its disk
-    /// has left.
+    /// Processes a progress report. An error is the reason to abort the pull. `free` is the free space on the daemon's
+    /// disk.
     pub(crate) fn see(&mut self, step: &CreateImageInfo, free: u64, now: Instant) -> Result<(), String> {
         let is_download = step.status.as_deref() == Some("Downloading");
         let (Some(layer), true) = (&step.id, is_download) else {
-            // Layers are unpacked one after the other: that nothing comes meanwhile says nothing.
+            // Layers are unpacked sequentially, so a lack of downloads meanwhile does not indicate a stall.
             self.window = (now, self.downloaded());
             return Ok(());
         };
@@ -72,7 +71,7 @@ impl PullMonitor {
         Ok(())
     }
 
-    /// How far the pull is, when it is time to tell of it.
+    /// Returns a progress message, if one is due.
     pub(crate) fn news(&mut self, now: Instant) -> Option<String> {
         if now < self.tell_at {
             return None;
@@ -121,7 +120,7 @@ mod tests {
         let at: Vec<u64> = told.iter().map(|(second, _)| *second).collect();
         assert_eq!(at, [15, 45, 105, 225]);
         assert_eq!(told[0].1, "15 of 300 MiB so far");
-        // Unpacking takes its time.
+        // Unpacking may be slow.
         let later = start + Duration::from_secs(9000);
         watch.see(&step("Extracting", "a", 1, 300 * MIB), 1 << 40, later).unwrap();
         watch.see(&step("Downloading", "b", 1, 300 * MIB), 1 << 40, later + WINDOW / 2).unwrap();

@@ -23,20 +23,20 @@ use crate::create_request::{self, Network};
 use crate::names::sandbox_name;
 use crate::{Docker, DockerError, KIND, POD_UID, container, files, is_missing, lock, pause};
 
-/// A sandbox has its network within a millisecond of its start; on a machine that hardly moves, within this.
+/// Timeout for a sandbox to create its network. It normally takes a millisecond; this allows for an overloaded machine.
 const SETTLED_AFTER: Duration = Duration::from_secs(30);
 
-/// A pod's network that lives.
+/// A running sandbox, which holds a pod's network.
 pub struct Sandbox {
-    /// The daemon's name for it.
+    /// The daemon's ID for it.
     id: String,
     pid: u32,
-    /// `None` on the machine's own network.
+    /// `None` on the host network.
     network: Option<(Arc<NetNs>, NetNsGuard)>,
     _watcher: AbortOnDropHandle<()>,
 }
 
-/// Where a pod's sandbox is kept. Held while it is made, so that two containers of a pod get the same.
+/// Holds a pod's sandbox. Locked during creation, so that all containers of a pod get the same one.
 pub(crate) type SandboxSlot = Arc<tokio::sync::Mutex<Option<Arc<Sandbox>>>>;
 
 impl Sandbox {
@@ -47,9 +47,9 @@ impl Sandbox {
 }
 
 impl Docker {
-    /// The sandbox of a pod: the one that runs, or a new one. Once `is_made` is gone, containers can be made in it, if
-    /// there will be one; they can start when this returns. `has_killed` is called when containers are ended
-    /// because their sandbox has: the one before, or later this one.
+    /// Returns the pod's running sandbox, or creates one. Once `is_made` is dropped, containers can be created in it,
+    /// unless creation failed; they can be started when this returns. `has_killed` is called when containers are killed
+    /// because their sandbox exited: the previous one, or later this one.
     pub async fn sandbox(
         &self,
         pod: &Pod,
@@ -66,7 +66,7 @@ impl Docker {
         {
             return Ok(known.clone());
         }
-        // Its network goes first: the address may have only one.
+        // Drop the old network first: an address can have only one.
         if place.take().is_some() {
             *lock(&self.inner.renewals).entry(uid.clone()).or_default() += 1;
         }
@@ -82,10 +82,11 @@ impl Docker {
                 if !is_new {
                     let labels = [format!("{POD_UID}={uid}"), format!("{KIND}=container")];
                     if self.listed(&labels).await?.iter().any(|(_, _, unstarted)| !unstarted) {
-                        // One of an earlier life of the agent counts too: once, however many tries the next takes.
+                        // A sandbox from a previous run of the agent counts too, but only once, however many attempts
+                        // the new one takes.
                         lock(&self.inner.renewals).entry(uid.clone()).or_insert(1);
                     }
-                    // One that was made and does not run is of no use.
+                    // Remove a sandbox that exists but is not running.
                     self.remove(&name).await?;
                     if self.end_containers(&uid).await? {
                         has_killed();
@@ -111,17 +112,17 @@ impl Docker {
         Ok(sandbox)
     }
 
-    /// How often this life of the agent has found the pod's sandbox dead.
+    /// How often this run of the agent has found the pod's sandbox dead.
     pub fn renewals(&self, uid: &str) -> u32 {
         lock(&self.inner.renewals).get(uid).copied().unwrap_or(0)
     }
 
-    /// Ends the pod's containers when their sandbox ends. The first to start again makes the next.
+    /// Kills the pod's containers when their sandbox exits. The first one to restart creates the next sandbox.
     async fn watch_sandbox(self, uid: String, id: String, has_killed: impl Fn() + Send + 'static) {
         loop {
             container::end(&self, &id).await;
             let Some(place) = lock(&self.inner.pods).get(&uid).cloned() else { return };
-            // Held, so that nothing starts in the next one meanwhile.
+            // Hold the lock, so that no container starts in a new sandbox meanwhile.
             let place = place.lock().await;
             if place.as_ref().is_none_or(|current| current.id != id) {
                 return;
@@ -138,14 +139,14 @@ impl Docker {
         }
     }
 
-    /// Ends what still runs in the network of a sandbox that is gone, so that it starts again in the next. By force: a
-    /// program that ended well when asked to would count as having done its work. Says whether anything ran.
+    /// Kills the containers still running in the network of an exited sandbox, so that they restart in the next one.
+    /// Uses SIGKILL, since a graceful exit would count as successful completion. Returns whether any was running.
     async fn end_containers(&self, uid: &str) -> Result<bool, DockerError> {
         let mut has_killed = false;
         let labels = [format!("{POD_UID}={uid}")];
         for (_, id, _) in self.listed(&labels).await? {
             match self.inner.client.kill_container(&id, None::<KillContainerOptions>).await {
-                // It is gone, or does not run.
+                // It was removed, or is not running.
                 Err(ApiError::DockerResponseServerError { status_code: 404 | 409, .. }) => {}
                 Err(error) => return Err(error.into()),
                 Ok(()) => has_killed = true,
@@ -156,13 +157,13 @@ impl Docker {
 
     fn write_files(&self, pod: &Pod, address: IpAddr) -> Result<(), DockerError> {
         let folder = self.inner.folder.join(pod.metadata.uid.as_deref().unwrap_or_default());
-        // A machine may do without either.
+        // Either file may be missing on the host.
         let of_machine = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         files::write(&folder.join("hosts"), &files::hosts(pod, address, || of_machine("/etc/hosts")))?;
         files::write(&folder.join("resolv.conf"), &files::resolv_conf(pod, || of_machine("/etc/resolv.conf")))
     }
 
-    /// The process of a container that runs; `None` if it does not.
+    /// The PID of a container; `None` if it is not running.
     async fn pid(&self, container: &str) -> Result<Option<u32>, DockerError> {
         let found = match self.inner.client.inspect_container(container, None).await {
             Ok(found) => found,
@@ -191,7 +192,7 @@ impl Docker {
             (Network::BySandbox, known) => (Network::BySandbox, known.is_some()),
             (network, _) => (network, true),
         };
-        // The first sandbox of all may have to be made again.
+        // The very first sandbox may have to be recreated, so its containers must wait.
         let (early, _late) = if is_known { (is_made, None) } else { (None, is_made) };
         match self.run_sandbox(pod, name, network, early).await {
             Err(error) if !is_known => {
@@ -199,7 +200,7 @@ impl Docker {
                 let made = self.run_sandbox(pod, name, Network::ByDaemon, None).await?;
                 tracing::info!(%error, "the sandbox cannot create its own network namespace; using Docker's, which starts \
                  more slowly");
-                // Another one may have found out.
+                // A concurrent sandbox may have set this already.
                 by_sandbox.set(false).ok();
                 Ok(made)
             }
@@ -235,7 +236,7 @@ impl Docker {
         settled(pid).await?;
         if network == Network::BySandbox {
             let opened = async { Arc::new(NetNs::of_process(pid)?).open_to_all_users().await };
-            // Most pods do without.
+            // Not fatal: most pods do not need this.
             if let Err(error) = opened.await {
                 tracing::warn!(sandbox = name, %error, "failed to allow privileged ports and ping for non-root users in the pod");
             }
@@ -259,7 +260,7 @@ impl Docker {
         name: &str,
         mut body: ContainerCreateBody,
     ) -> Result<String, DockerError> {
-        // Without the right to it, as inside some containers, none that is to be spared would start.
+        // Without the capability, as inside some containers, a container with a negative OOM score would fail to start.
         let score = body.host_config.as_mut().and_then(|host| host.oom_score_adj.as_mut());
         if let Some(score) = score.filter(|_| !may_spare()) {
             *score = (*score).max(0);
@@ -269,13 +270,13 @@ impl Docker {
     }
 }
 
-/// Whether this machine's root may have the kernel end others first when memory is short.
+/// Whether this process may set a negative OOM score adjustment.
 fn may_spare() -> bool {
     capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_RESOURCE))
 }
 
-/// Waits until a sandbox has made its network and given up its rights, which it does last. Whoever joined it earlier
-/// would be on the machine's own network.
+/// Waits until a sandbox has dropped its privileges, which it does after creating its network. A container that joined
+/// earlier would be on the host network.
 async fn settled(pid: u32) -> Result<(), DockerError> {
     let path = PathBuf::from(format!("/proc/{pid}/status"));
     let until = Instant::now() + SETTLED_AFTER;
@@ -298,7 +299,7 @@ async fn settled(pid: u32) -> Result<(), DockerError> {
     Err(DockerError::Call("the pod's sandbox did not create its network namespace".to_owned()))
 }
 
-/// The host's id of a user inside a container, by the container's `uid_map` (user_namespaces(7)).
+/// Maps a container's user ID to the host's, using the container's `uid_map` (user_namespaces(7)).
 fn host_user(map: &str, user: u64) -> u64 {
     let mapped = map.lines().find_map(|line| {
         let mut numbers = line.split_whitespace().filter_map(|number| number.parse::<u64>().ok());

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{AppArmorProfile, Container as Declared, Pod, SE
 
 use crate::ContainerSpec;
 
-/// Refuses what would run with other rights than the pod asks for.
+/// Rejects a container that would run with different privileges than the pod specifies.
 pub(crate) fn check(pod: &Pod, declared: &Declared) -> Result<(), String> {
     let of_pod = spec(pod).security_context.as_ref();
     let own = declared.security_context.as_ref();
@@ -36,7 +36,7 @@ pub(crate) fn check(pod: &Pod, declared: &Declared) -> Result<(), String> {
     Ok(())
 }
 
-/// Refuses a confinement that the daemon would accept and not apply. `offered` are the daemon's security options.
+/// Rejects a confinement that the daemon would accept but not apply. `offered` are the daemon's security options.
 pub(crate) fn check_daemon(pod: &Pod, declared: &Declared, offered: &[String]) -> Result<(), String> {
     let own = declared.security_context.as_ref().and_then(|own| own.seccomp_profile.as_ref());
     let seccomp = own.or(spec(pod).security_context.as_ref().and_then(|pod| pod.seccomp_profile.as_ref()));
@@ -88,7 +88,7 @@ fn se_linux<'a>(pod: &'a Pod, declared: &'a Declared) -> Option<&'a SELinuxOptio
     own.or_else(|| spec(pod).security_context.as_ref()?.se_linux_options.as_ref())
 }
 
-/// As `uid:gid`; `None` leaves what the image says. An error where it would be root and must not be.
+/// The user as `uid:gid`; `None` uses the image's. Fails if the container would run as root and must not.
 pub(crate) fn user(wanted: &ContainerSpec<'_>) -> Result<Option<String>, String> {
     let own = wanted.declared.security_context.as_ref();
     let of_pod = spec(wanted.pod).security_context.as_ref();
@@ -119,7 +119,7 @@ pub(crate) fn user(wanted: &ContainerSpec<'_>) -> Result<Option<String>, String>
     })
 }
 
-/// What the daemon is told of the container's rights.
+/// The container's security options for the daemon.
 pub(crate) fn options(declared: &Declared, pod: &Pod) -> Vec<String> {
     let own = declared.security_context.clone().unwrap_or_default();
     let mut options = Vec::new();
@@ -128,7 +128,7 @@ pub(crate) fn options(declared: &Declared, pod: &Pod) -> Vec<String> {
     }
     let of_pod = spec(pod).security_context.as_ref().and_then(|pod| pod.seccomp_profile.as_ref());
     let profile = own.seccomp_profile.as_ref().or(of_pod);
-    // Anything else is the daemon's default, which is stricter than nothing.
+    // Any other profile gets the daemon's default, which is stricter than none.
     if profile.is_some_and(|profile| profile.type_ == "Unconfined") {
         options.push("seccomp=unconfined".to_owned());
     }

@@ -24,24 +24,24 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::CALL_SECONDS;
 
-/// How much output the daemon hands over at once.
+/// The size of the buffer for reading the daemon's output.
 pub(crate) const PIECE_BYTES: usize = 32 << 10;
-/// The daemon keeps a line that is longer in parts.
+/// The daemon splits longer lines into parts.
 const LINE_BYTES: usize = 16 * 1024;
-/// No part is longer, though the daemon puts three bytes for each that is no UTF-8.
+/// Maximum size of a part, allowing for the daemon replacing each invalid UTF-8 byte with three bytes.
 const RECORD_BYTES: usize = 4 * LINE_BYTES;
-/// No time before a record is longer.
+/// Maximum length of a record's timestamp.
 const STAMP_BYTES: usize = 64;
 
-/// The daemon's answer to a request for a log.
+/// The daemon's response to a log request.
 struct Log {
     body: Fuse<BodyDataStream<Incoming>>,
-    /// Begins with a record.
+    /// Always starts at a record boundary.
     unread: BytesMut,
     _connection: AbortOnDropHandle<hyper::Result<()>>,
 }
 
-/// Posts `body`, which is JSON or empty, to `path` of the daemon, and keeps the connection as the terminal's.
+/// Posts `body`, which is JSON or empty, to the daemon's `path`, and upgrades the connection to the terminal's stream.
 pub(crate) async fn connect(
     socket: &Path,
     path: &str,
@@ -64,7 +64,8 @@ async fn upgrade(socket: &Path, request: Request<Full<Bytes>>) -> Result<Upgrade
     let stream = UnixStream::connect(socket).await?;
     let (mut sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await?;
     let answer = async move { upgraded(sender.send_request(request).await?).await };
-    // The connection ends with the upgrade or with the sender; if it breaks, the answer says so.
+    // The connection future ends on upgrade or when the sender is dropped. Its errors are reported through the
+    // response.
     tokio::join!(answer, connection.with_upgrades()).0
 }
 
@@ -72,7 +73,7 @@ async fn upgraded(response: Response<Incoming>) -> Result<Upgraded, ApiError> {
     Ok(hyper::upgrade::on(expected(StatusCode::SWITCHING_PROTOCOLS, response).await?).await?)
 }
 
-/// The response if it has this status, or else what the daemon says is wrong.
+/// Returns the response if it has this status, or else the daemon's error.
 async fn expected(wanted: StatusCode, response: Response<Incoming>) -> Result<Response<Incoming>, ApiError> {
     let status = response.status();
     if status == wanted {
@@ -89,8 +90,8 @@ async fn in_time<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T
     answer.unwrap_or(Err(ApiError::RequestTimeoutError))
 }
 
-/// Follows the log of a container from the second `since` on. Each piece is a line or a part of a long one, and begins
-/// with its time.
+/// Follows a container's log, starting at the second `since`. Each chunk is a line or part of a long one, and starts
+/// with its timestamp.
 pub(crate) fn log(socket: PathBuf, id: &str, since: i32) -> BoxStream<'static, Result<LogOutput, ApiError>> {
     let query = format!("follow=true&stdout=true&stderr=true&timestamps=true&tail=all&since={since}");
     let opened = in_time(Log::open(socket, format!("/containers/{id}/logs?{query}")));
@@ -116,7 +117,7 @@ impl Log {
             match self.body.next().await.transpose()? {
                 Some(more) => self.unread.extend_from_slice(&more),
                 None if self.unread.is_empty() => return Ok(None),
-                // The last needs no newline. Where the daemon went away it comes once more.
+                // The last record needs no newline. If the daemon disconnected, it is sent again.
                 None => break self.unread.split().freeze(),
             }
         };
@@ -124,8 +125,8 @@ impl Log {
     }
 }
 
-/// The first record, if it is whole. It ends with a newline, or where its time stands again: the daemon puts the same one
-/// before each part of a line.
+/// Takes the first record, if it is complete. It ends at a newline or where its timestamp repeats, since the daemon
+/// prefixes each part of a line with the same one.
 fn take_record(unread: &mut BytesMut) -> Option<Bytes> {
     let seen = &unread[..unread.len().min(RECORD_BYTES)];
     let line_end = seen.iter().position(|byte| *byte == b'\n').map(|at| at + 1);
@@ -139,7 +140,7 @@ fn take_record(unread: &mut BytesMut) -> Option<Bytes> {
     if seen.len() < RECORD_BYTES {
         return None;
     }
-    // Records were lost, or bear other times. The rest gets the same time.
+    // Records were lost, or have different timestamps. The remainder gets the same timestamp.
     let record = Bytes::copy_from_slice(seen);
     unread.advance(RECORD_BYTES - stamp_bytes);
     unread[..stamp_bytes].copy_from_slice(&record[..stamp_bytes]);
@@ -152,7 +153,7 @@ mod tests {
 
     const STAMP: &str = "2026-01-01T00:00:00.500000000Z ";
 
-    /// The records of a log that arrives in pieces of `size` bytes, and what is left of it.
+    /// Returns the records of a log that arrives in chunks of `size` bytes, and the remainder.
     fn records(log: &str, size: usize) -> (Vec<Bytes>, BytesMut) {
         let (mut records, mut unread) = (Vec::new(), BytesMut::new());
         for piece in log.as_bytes().chunks(size) {

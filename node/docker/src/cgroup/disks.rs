@@ -8,11 +8,11 @@ use isopod_node_pod::stats::DiskUsage;
 
 use super::{Cgroup, read};
 
-/// By the kernel's numbers for the disk, as `8:0`; the names are yet to be found.
+/// Usage by device number, such as `8:0`, before device names are resolved.
 type ByNumbers = BTreeMap<String, DiskUsage>;
 
 impl Cgroup {
-    /// Each disk that was used. None where the kernel does not count this.
+    /// The usage of each disk that was used. Empty if the kernel does not account for it.
     pub(crate) fn disks(&self) -> Vec<DiskUsage> {
         let used = match self {
             Self::V1 { blkio, .. } => {
@@ -22,7 +22,7 @@ impl Cgroup {
             }
             Self::V2(folder) => v2(&read(folder.join("io.stat"))),
         };
-        // It lists others, too.
+        // The kernel also lists unused disks.
         let used = used.into_iter().filter(|(_, used)| *used != DiskUsage::default());
         let named = used.filter_map(|(numbers, used)| {
             let disk = fs::read_link(format!("/sys/dev/block/{numbers}")).ok()?;
@@ -59,7 +59,7 @@ fn entry(line: &str) -> Option<(&str, &str, u64)> {
     Some((words.next()?, words.next()?, words.next()?.parse().ok()?))
 }
 
-/// It has lines like `8:0 rbytes=4096 wbytes=0 rios=1 wios=0 dbytes=0 dios=0`.
+/// Parses lines like `8:0 rbytes=4096 wbytes=0 rios=1 wios=0 dbytes=0 dios=0`.
 fn v2(stat: &str) -> ByNumbers {
     let disks = stat.lines().filter_map(|line| {
         let (disk, fields) = line.split_once(' ')?;
@@ -92,7 +92,7 @@ mod tests {
         let bytes = "8:0 Read 8192\n8:0 Write 512\n8:0 Total 8704\nTotal 8704\n";
         assert_eq!(v1(operations, bytes), want);
         assert_eq!(v2("8:0 rbytes=8192 wbytes=512 rios=2 wios=1 dbytes=7 dios=7\n"), want);
-        // A disk that was never used, and none at all.
+        // An unused disk, and no disk at all.
         assert_eq!(v2("253:0 \n").values().next(), Some(&DiskUsage::default()));
         assert_eq!((v1("Total 0\n", "Total 0\n"), v2("")), Default::default());
     }
