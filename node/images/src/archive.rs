@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::digest_of;
 
-/// An image of one layer that holds one program.
+/// Builds a single-layer image that contains one program.
 pub fn of_program(name: &str, architecture: &str, file: &str, program: &[u8]) -> io::Result<Vec<u8>> {
     let mut layer = tar::Builder::new(Vec::new());
     add(&mut layer, file, 0o755, program.len() as u64, program)?;
@@ -24,7 +24,7 @@ pub fn of_program(name: &str, architecture: &str, file: &str, program: &[u8]) ->
     archive.into_inner()
 }
 
-/// Writes what comes before the layers, which follow under the names given.
+/// Writes the entries that precede the layers. The layers must follow under the given names.
 pub(crate) fn write_head<W: Write>(
     archive: &mut tar::Builder<W>,
     name: &str,

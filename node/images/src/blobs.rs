@@ -14,12 +14,12 @@ use tokio::io::AsyncWriteExt;
 
 use crate::Image;
 
-/// The store. Blobs in `blobs/`, what references were resolved to in `references/`, unfinished files in `partial/`.
+/// The store: blobs in `blobs/`, resolved references in `references/`, and incomplete files in `partial/`.
 pub(crate) struct Blobs {
     folder: PathBuf,
 }
 
-/// Why a blob was not kept.
+/// Why a blob was not stored.
 #[derive(Debug, Error)]
 pub(crate) enum WriteError {
     #[error("digest mismatch for blob: expected {expected}, got {found}")]
@@ -36,7 +36,7 @@ pub(crate) enum WriteError {
 
 impl Blobs {
     pub(crate) fn open(folder: PathBuf) -> io::Result<Self> {
-        // Left by a process that was killed.
+        // Remove files left by a killed process.
         remove(&folder.join("partial"))?;
         for name in ["blobs", "references", "partial"] {
             fs::create_dir_all(folder.join(name))?;
@@ -44,12 +44,12 @@ impl Blobs {
         Ok(Self { folder })
     }
 
-    /// What references were resolved to, as far as their blobs are still here.
+    /// Reads the resolved references whose blobs still exist.
     pub(crate) fn references(&self) -> io::Result<Vec<Image>> {
         let mut images = Vec::new();
         for file in fs::read_dir(self.folder.join("references"))? {
             let text = fs::read(file?.path())?;
-            // An unreadable entry is only a reference to resolve again.
+            // Skip unreadable entries: the reference is simply resolved again.
             let Ok(image) = serde_json::from_slice::<Image>(&text) else { continue };
             if self.has(&image.digest) {
                 images.push(image);
@@ -58,7 +58,7 @@ impl Blobs {
         Ok(images)
     }
 
-    /// Remembers what a reference was resolved to.
+    /// Persists the resolution of a reference.
     pub(crate) async fn remember(&self, image: &Image) -> io::Result<()> {
         let text = serde_json::to_vec(image)?;
         let partial = self.partial();
@@ -66,7 +66,7 @@ impl Blobs {
         tokio::fs::rename(&partial, self.reference(&image.reference)).await
     }
 
-    /// All that there are.
+    /// The paths of all blobs.
     pub(crate) fn all(&self) -> io::Result<Vec<PathBuf>> {
         fs::read_dir(self.folder.join("blobs"))?.map(|blob| Ok(blob?.path())).collect()
     }
@@ -75,7 +75,7 @@ impl Blobs {
         self.path(digest).is_some_and(|path| path.exists())
     }
 
-    /// The blob, if it is here and whole. A damaged one is removed.
+    /// Reads a blob if it exists and is intact. A corrupt one is removed.
     pub(crate) async fn read(&self, digest: &str) -> io::Result<Option<Bytes>> {
         let Some(path) = self.path(digest) else { return Ok(None) };
         let expected = digest.to_owned();
@@ -83,7 +83,7 @@ impl Blobs {
         read.await.map_err(io::Error::other)?
     }
 
-    /// Keeps what `stream` gives, if it has the digest. Returns its size in bytes.
+    /// Stores the content of `stream` if it matches the digest. Returns its size in bytes.
     pub(crate) async fn write<S>(&self, digest: &str, stream: S, limit: u64) -> Result<u64, WriteError>
     where
         S: Stream<Item = io::Result<Bytes>> + Unpin,
@@ -98,7 +98,7 @@ impl Blobs {
         Ok(size)
     }
 
-    /// What `stream` gives, if it has the digest, in a file that is gone with its last handle.
+    /// Writes `stream` to an anonymous temporary file, and verifies its digest.
     pub(crate) async fn fetch<S>(&self, digest: &str, stream: S, limit: u64) -> Result<fs::File, WriteError>
     where
         S: Stream<Item = io::Result<Bytes>> + Unpin,
@@ -108,7 +108,7 @@ impl Blobs {
         Ok(file.into_std().await)
     }
 
-    /// A file without a name, which is gone with its last handle.
+    /// Creates an anonymous file, which is deleted when its last handle closes.
     pub(crate) fn nameless(&self) -> io::Result<fs::File> {
         let path = self.partial();
         let file = fs::File::options().read(true).write(true).create_new(true).open(&path)?;
@@ -116,31 +116,31 @@ impl Blobs {
         Ok(file)
     }
 
-    /// Where a blob lies; `None` for what is no sha256 digest, so that a digest never becomes a path elsewhere.
+    /// The path of a blob. `None` for anything but a sha256 digest, which prevents path traversal.
     pub(crate) fn path(&self, digest: &str) -> Option<PathBuf> {
         let hex = digest.strip_prefix("sha256:")?;
         let valid = hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         valid.then(|| self.folder.join("blobs").join(hex))
     }
 
-    /// Where it is remembered what a reference was resolved to.
+    /// The path of the file that stores a reference's resolution.
     pub(crate) fn reference(&self, reference: &str) -> PathBuf {
         let name = format!("{}.json", hex(&Sha256::digest(reference.as_bytes())));
         self.folder.join("references").join(name)
     }
 
-    /// A free path for what is not finished.
+    /// An unused path for an incomplete file or directory.
     pub(crate) fn partial(&self) -> PathBuf {
         self.folder.join("partial").join(uuid::Uuid::new_v4().to_string())
     }
 }
 
-/// Removes a file or folder that was not finished.
+/// Removes an incomplete file or directory on drop.
 pub(crate) struct RemoveOnDrop<'a>(pub(crate) &'a Path);
 
 impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
-        // What cannot be removed now is removed at the next start.
+        // Anything left over is removed at the next start.
         remove(self.0).ok();
     }
 }
@@ -158,7 +158,7 @@ fn read_checked(path: &Path, expected: &str) -> io::Result<Option<Bytes>> {
     Ok(Some(bytes.into()))
 }
 
-/// Writes what `stream` gives, and checks it. Returns its size in bytes.
+/// Writes `stream` to the file and verifies it. Returns its size in bytes.
 async fn receive<S>(
     file: &mut tokio::fs::File,
     digest: &str,

@@ -1,7 +1,7 @@
-//! What an image holds beside one module: its file system, further modules, exposed ports, or a Spin application.
+//! The contents of an image beyond one module: its file system, further modules, exposed ports, or a Spin application.
 //!
-//! A bundle is a directory among the unpacked trees that never changes once it is there. `bundle.json` describes it,
-//! `root/` is the image's file system, and `components/N/` holds the files of a Spin component. Modules are blobs.
+//! A bundle is an immutable directory among the unpacked trees. `bundle.json` describes it, `root/` is the image's file
+//! system, and `components/N/` holds the files of a Spin component. Modules are blobs.
 
 mod filesystem;
 mod spin;
@@ -109,14 +109,14 @@ fn normalized(path: &Path) -> String {
 }
 
 impl Images {
-    /// What an image holds beside its module. `None` for a plain Wasm artifact.
+    /// The image's contents beyond its module. `None` for a plain Wasm artifact.
     pub fn bundle(&self, image: &Image) -> Option<Arc<Bundle>> {
         lock(&self.inner.bundles).get(&image.id).cloned()
     }
 }
 
 impl Pull<'_> {
-    /// Has `fill` unpack into an empty directory, and keeps the result under the image's id.
+    /// Calls `fill` to unpack into an empty directory, and stores the result under the image's ID.
     async fn keep_bundle(
         &self,
         id: &str,

@@ -14,10 +14,10 @@ use thiserror::Error;
 
 use crate::reference;
 
-/// A pod's `imagePullSecrets`, and what they give.
+/// A pod's `imagePullSecrets`, and the logins that they contain.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Credentials {
-    /// As `namespace/name`, whether they were read or not.
+    /// As `namespace/name`, including those that were not read.
     secrets: Vec<String>,
     namespace: String,
     /// In the order in which they are tried.
@@ -27,11 +27,11 @@ pub struct Credentials {
 /// One entry of a pull secret.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Login {
-    /// With its port, if it has one; `*` stands for anything between two dots.
+    /// The host, with its port if it has one. `*` is a wildcard within one DNS label.
     host: String,
-    /// What the repository begins with.
+    /// The repository prefix.
     path: String,
-    /// Where it is from, `namespace/name`; empty for the node's own.
+    /// The Secret that it came from, as `namespace/name`; empty for the node's own logins.
     pub(crate) secret: String,
     /// The user name.
     pub user: String,
@@ -41,10 +41,10 @@ pub struct Login {
     pub identity_token: Option<String>,
 }
 
-/// A pull secret that cannot be read. Says nothing of its content.
+/// A pull secret is invalid. The error does not reveal its content.
 #[derive(Debug, Error)]
 pub enum CredentialsError {
-    /// Not JSON of the known form.
+    /// Not JSON of the expected form.
     #[error("the pull secret is not a Docker configuration")]
     Malformed(#[source] serde_json::Error),
     /// `auth` is not `user:password` in base64.
@@ -72,8 +72,8 @@ struct Entry {
 }
 
 impl Credentials {
-    /// The names of the pod's secrets alone. They are enough for an image that is on the node, also while the API is
-    /// away.
+    /// Credentials with only the names of the pod's secrets. These suffice for an image already on the node, even while
+    /// the API is unreachable.
     pub fn named_by(pod: &Pod) -> Self {
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let named = spec(pod).image_pull_secrets.iter().flatten();
@@ -85,13 +85,13 @@ impl Credentials {
         Self { secrets, namespace, logins: Vec::new() }
     }
 
-    /// Adds what the `.dockerconfigjson` of the Secret `name` holds. An entry that is an error costs no other.
+    /// Adds the logins in the `.dockerconfigjson` of the Secret `name`. An invalid entry does not affect the others.
     pub fn add_docker_config(&mut self, name: &str, json: &[u8]) -> Result<(), CredentialsError> {
         let config: DockerConfig = serde_json::from_slice(json).map_err(CredentialsError::Malformed)?;
         self.add(name, config.auths)
     }
 
-    /// The same for the older `.dockercfg`, which is the entries alone.
+    /// Adds the logins in a legacy `.dockercfg`, which consists of the entries alone.
     pub fn add_dockercfg(&mut self, name: &str, json: &[u8]) -> Result<(), CredentialsError> {
         self.add(name, serde_json::from_slice(json).map_err(CredentialsError::Malformed)?)
     }
@@ -109,7 +109,8 @@ impl Credentials {
             let secret = format!("{}/{name}", self.namespace);
             self.logins.push(Login { host, path, secret, user, password, identity_token });
         }
-        // Backwards, a name comes before a pattern and a path before its beginning. Equals keep the pod's order.
+        // Reverse order puts a name before a wildcard, and a path before its prefix. Equal entries keep the pod's
+        // order.
         self.logins.sort_by(|a, b| (&b.host, &b.path).cmp(&(&a.host, &a.path)));
         outcome
     }
@@ -119,7 +120,7 @@ impl Credentials {
         &self.secrets
     }
 
-    /// What to try for an image, in turn.
+    /// The logins to try for an image, in order.
     pub fn for_image(&self, image: &str) -> Vec<Login> {
         reference::parse(image).map(|parsed| self.matching(&parsed)).unwrap_or_default()
     }
@@ -171,7 +172,8 @@ impl Entry {
     }
 }
 
-/// Host and path. `https://index.docker.io/v1/` is how Docker writes its own registry: a version is no path.
+/// Splits a server into host and path. An API version is not part of the path, as in Docker Hub's
+/// `https://index.docker.io/v1/`.
 fn place_of(server: &str) -> (&str, &str) {
     let place = server.trim_start_matches("https://").trim_start_matches("http://");
     let (host, path) = place.split_once('/').unwrap_or((place, ""));
@@ -182,7 +184,7 @@ fn place_of(server: &str) -> (&str, &str) {
     (usual_name(host), path)
 }
 
-/// Docker Hub has three.
+/// Normalizes Docker Hub's three host names.
 pub(crate) fn usual_name(host: &str) -> &str {
     match host {
         "index.docker.io" | "registry-1.docker.io" => "docker.io",
@@ -195,7 +197,7 @@ fn labels_and_port(host: &str) -> (Vec<&str>, &str) {
     (name.split('.').collect(), port)
 }
 
-/// Whether `label` is `pattern` with something, or nothing, for each `*`.
+/// Whether `label` matches `pattern`, in which `*` matches any text, including none.
 fn fits(pattern: &str, label: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else { return pattern == label };
     let (middle, end) = tail.rsplit_once('*').unwrap_or(("", tail));

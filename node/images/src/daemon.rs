@@ -11,19 +11,19 @@ use thiserror::Error;
 use crate::pull::Pull;
 use crate::{CLUSTER_REGISTRY, Credentials, ImageError, Images, Login, archive, lock, reference};
 
-/// An image may be as large as this many of the largest layers: 4 GiB by default, as for one that is a volume.
+/// Maximum image size, as a multiple of the layer limit: 4 GiB by default, as for an image volume.
 const FULL_LAYERS: u64 = 16;
-/// Loaded images whose ids are remembered. All are forgotten when there are more.
+/// Capacity of the cache of loaded image IDs, which is cleared when it overflows.
 const IDS_MAX: usize = 4096;
 
 /// An image that is in the daemon.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Image {
-    /// Its id, by which containers are made of it: a tag may move meanwhile.
+    /// Its ID. Containers are created from the ID, since a tag may move in the meantime.
     pub id: String,
-    /// For `imageID`.
+    /// The value for `imageID`.
     pub shown: String,
-    /// In bytes.
+    /// Its size in bytes.
     pub size: u64,
     /// Its `Entrypoint`.
     pub entrypoint: Vec<String>,
@@ -33,31 +33,31 @@ pub struct Image {
     pub env: Vec<(String, String)>,
     /// The user it runs as; empty is root.
     pub user: String,
-    /// What it is for, `linux/amd64`.
+    /// Its platform, such as `linux/amd64`.
     pub platform: String,
 }
 
 /// Why an image could not be pulled.
 #[derive(Clone, Debug, Error)]
 pub enum PullError {
-    /// There is none of that name, or not for this architecture.
+    /// The image does not exist, or not for this architecture.
     #[error("{0}")]
     Refused(String),
-    /// The registry cannot be asked now.
+    /// The registry is temporarily unavailable.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// What the daemon made of an image, or why it was not given one.
+/// The daemon's result of loading an image, or the error that prevented fetching it.
 pub type Loaded = Result<Result<Image, PullError>, Arc<ImageError>>;
 
-/// Who takes images.
+/// A daemon that images can be loaded into.
 pub trait Daemon: Send + Sync + 'static {
-    /// The machine's, in Go's words.
+    /// The machine's architecture, as a `GOARCH` value.
     fn runs_on(&self) -> &str;
-    /// The image of this name, if it is known to be there.
+    /// Returns the image with this name, if the daemon is known to have it.
     fn has(&self, name: &str) -> impl Future<Output = Option<Image>> + Send;
-    /// Takes an image as `docker save` writes it.
+    /// Loads an image in `docker save` format.
     fn take(&self, name: &str, tar: File) -> impl Future<Output = Result<Image, PullError>> + Send;
 }
 
@@ -75,7 +75,7 @@ impl Images {
         Box::pin(self.logins_for(&image, credentials)).await
     }
 
-    /// Gives the daemon an image, unless it has that very one. Those who ask together share the work.
+    /// Loads an image into the daemon, unless it already has that exact image. Concurrent calls are coalesced.
     pub async fn load(&self, name: &str, daemon: impl Daemon) -> Loaded {
         self.load_with(name, Credentials::default(), daemon).await
     }
@@ -98,8 +98,8 @@ impl Images {
         let (parsed, loaded) = (reference::parse(name)?, loaded_name(name));
         let pull = self.begin(name, &parsed, credentials).await?;
         let (manifest, _) = pull.manifest_for(daemon.runs_on()).await?;
-        // An image's id is the digest of its config, which names all that its layers hold. The containerd store derives
-        // another id, which is known only after a load.
+        // An image's ID is the digest of its config, which covers the content of all layers. The containerd store
+        // derives a different ID, which is known only after a load.
         let config = &manifest.config.digest;
         let derived = lock(&self.inner.loaded_ids).get(config).cloned();
         let known = daemon.has(&loaded).await;
@@ -124,7 +124,7 @@ impl Images {
 }
 
 impl Pull<'_> {
-    /// The image as `docker save` writes it, in a file that is gone with its last handle.
+    /// Writes the image in `docker save` format to an anonymous temporary file.
     async fn archive(&self, manifest: &OciImageManifest, loaded: &str) -> Result<File, ImageError> {
         let sizes = manifest.layers.iter().map(|layer| self.size_of(layer)).collect::<Result<Vec<_>, _>>()?;
         self.check_layers(&sizes, self.images.inner.max_bytes.saturating_mul(FULL_LAYERS))?;
@@ -178,26 +178,26 @@ fn add_layer(mut tar: tar::Builder<File>, name: &str, mut layer: File) -> io::Re
     Ok(tar)
 }
 
-/// The name that an image has in the daemon which it was given by [`Docker::load`]: it knows those by tags only.
+/// The name of an image that [`Images::load`] has loaded into the daemon, which identifies such images only by tag.
 pub fn loaded_name(name: &str) -> String {
     match name.split_once('@') {
         Some((tagged, digest)) => format!("{}:{}", split(tagged).0, digest.replace(':', "-")),
         None => {
             let (repository, tag) = split(name);
-            // No tag may come out as a digest does, or it could take the place of what pods are pinned to.
+            // Escape tags that look like a converted digest, or they could replace an image that pods pin by digest.
             let escape = if tag.starts_with("sha256-") || tag.starts_with('_') { "_" } else { "" };
             format!("{repository}:{escape}{tag}")
         }
     }
 }
 
-/// The name without its tag or digest, and those.
+/// Splits a name into the repository and the tag or digest.
 pub fn split(name: &str) -> (&str, &str) {
     if let Some((repository, digest)) = name.split_once('@') {
         return (repository, digest);
     }
     match name.rsplit_once(':') {
-        // What follows the last colon may be a port and the rest of the name.
+        // The last colon may belong to a port rather than a tag.
         Some((repository, tag)) if !tag.contains('/') => (repository, tag),
         _ => (name, "latest"),
     }

@@ -7,27 +7,27 @@ use oci_client::manifest::{
     OCI_IMAGE_MEDIA_TYPE,
 };
 
-/// What a manifest may be.
+/// The accepted media types of manifests.
 pub(crate) const MANIFEST_TYPES: &[&str] = &[
     OCI_IMAGE_MEDIA_TYPE,
     OCI_IMAGE_INDEX_MEDIA_TYPE,
     IMAGE_MANIFEST_MEDIA_TYPE,
     IMAGE_MANIFEST_LIST_MEDIA_TYPE,
 ];
-/// Manifests and configs are small; registries agree on this bound.
+/// Size limit for manifests and configs, the same that registries use.
 pub(crate) const MANIFEST_BYTES: usize = 4 * 1024 * 1024;
 
-/// What a registry said instead of an answer.
+/// Why a request to a registry failed.
 pub(crate) enum RegistryError {
     NotFound,
     Denied,
-    /// It cannot be asked now.
+    /// The registry is temporarily unavailable.
     Unavailable(Box<dyn std::error::Error + Send + Sync>),
     Other(Box<dyn std::error::Error + Send + Sync>),
 }
 
 impl From<io::Error> for RegistryError {
-    /// Of a transfer that ended early. A registry that says nothing more, or hardly anything, is as good as gone.
+    /// Converts the error of an interrupted transfer. A registry that stalls or is too slow counts as unavailable.
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::TimedOut {
             return Self::Unavailable(Box::new(error));

@@ -9,14 +9,14 @@ use std::rc::Rc;
 
 use crate::layout::Compression;
 
-/// Layers of one image; Docker runs none with more.
+/// Maximum layers per image, which is also Docker's limit.
 pub(crate) const LAYERS_MAX: usize = 128;
-/// Files, folders and links that one layer may hold.
+/// Maximum number of files, directories and links in one layer.
 const ENTRIES_MAX: usize = 1_000_000;
-/// From the end of one entry's content to the beginning of the next one's.
+/// Maximum bytes between the end of one entry's content and the start of the next one's.
 const HEADERS_BYTES_MAX: u64 = 256 << 10;
 
-/// The bytes of an archive, up to a place that moves on.
+/// Reads an archive up to a limit that advances with each entry.
 pub(crate) struct BoundedReader<'a> {
     plain: Box<dyn Read + 'a>,
     position: u64,
@@ -37,7 +37,7 @@ impl Read for BoundedReader<'_> {
     }
 }
 
-/// Who owns the files that are unpacked.
+/// The owner of unpacked files.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Owners {
     /// The users that the archive names, if the node runs as root.
@@ -46,7 +46,7 @@ pub(crate) enum Owners {
     Node,
 }
 
-/// Goes through an archive. One that unpacks to more than `limit` bytes is cut there, which is an error.
+/// Visits each entry of an archive. Fails if it unpacks to more than `limit` bytes.
 pub(crate) fn each_entry<'a>(
     packed: impl Read + 'a,
     compression: Compression,
@@ -73,12 +73,12 @@ pub(crate) fn each_entry<'a>(
     Ok(())
 }
 
-/// What an entry's content takes in the archive, which for a sparse file is less than its size.
+/// The size of an entry's content in the archive, which for a sparse file is less than the file's size.
 fn stored_bytes(entry: &mut tar::Entry<'_, BoundedReader<'_>>) -> io::Result<u64> {
     if !entry.header().entry_type().is_gnu_sparse() {
         return Ok(entry.size());
     }
-    // One could overrule the plain header, and no tool writes both.
+    // An extended header could override the plain one, and no tool writes both.
     if entry.pax_extensions()?.is_some() {
         return Err(io::Error::other("a sparse file has an extended header"));
     }

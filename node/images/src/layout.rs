@@ -16,7 +16,7 @@ use serde::Deserialize;
 /// A layer of a file system.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Tar {
-    /// In bytes, as the manifest says.
+    /// Its size in bytes, according to the manifest.
     pub size: u64,
     pub compression: Compression,
 }
@@ -27,16 +27,16 @@ pub(crate) enum Compression {
     Gzip,
 }
 
-/// Why there is none.
+/// Why no WebAssembly was found.
 #[derive(Debug, PartialEq)]
 pub(crate) enum LayoutError {
-    /// For another runtime; says for which.
+    /// The image is for another runtime, which the string describes.
     NotWasm(String),
-    /// WebAssembly, but not in a form that is understood.
+    /// The image is WebAssembly, but in an unsupported layout.
     Unclear(String),
 }
 
-/// The configuration of a container image, as far as it matters here.
+/// The relevant fields of a container image's config.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ImageConfig {
@@ -45,7 +45,7 @@ pub(crate) struct ImageConfig {
     pub(crate) config: Option<Process>,
 }
 
-/// How the image wants to be run.
+/// The image's execution parameters.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct Process {
@@ -69,10 +69,10 @@ impl Process {
     }
 }
 
-/// Each costs the node a listener.
+/// Each exposed port costs the node a listener.
 const EXPOSED_PORTS_MAX: usize = 16;
 
-/// The digest of the layer that is WebAssembly by its type; `None` when the image's configuration must tell.
+/// The digest of the layer with a WebAssembly media type. `None` if there is none, so that the image's config decides.
 pub(crate) fn wasm_layer(manifest: &OciImageManifest) -> Result<Option<String>, LayoutError> {
     let mut layers = manifest.layers.iter().filter(|layer| is_wasm_layer(&layer.media_type));
     match (layers.next(), layers.next()) {
@@ -97,7 +97,7 @@ pub(crate) fn check_platform(manifest: &OciImageManifest, config: &ImageConfig) 
     }))
 }
 
-/// How a layer of a file system is packed.
+/// The archive format of a file system layer.
 pub(crate) fn tar(layer: &OciDescriptor) -> Result<Tar, LayoutError> {
     let compression = match layer.media_type.as_str() {
         IMAGE_LAYER_MEDIA_TYPE | IMAGE_DOCKER_LAYER_TAR_MEDIA_TYPE => Compression::None,
@@ -107,7 +107,7 @@ pub(crate) fn tar(layer: &OciDescriptor) -> Result<Tar, LayoutError> {
     Ok(Tar { size: u64::try_from(layer.size).unwrap_or(0), compression })
 }
 
-/// The image in an index that is for WebAssembly.
+/// Selects the WebAssembly image from an index.
 pub(crate) fn choose(index: &OciImageIndex) -> Result<String, LayoutError> {
     if let [only] = index.manifests.as_slice()
         && only.platform.is_none()

@@ -59,18 +59,18 @@ use self::tree::Trees;
 use self::unused::Held;
 pub use self::unused::{ImagesInUse, Unused};
 
-/// Modules that pulls hold in memory at a time, each of up to [`Config::max_bytes`].
+/// Maximum number of modules that pulls hold in memory at once, each of up to [`Config::max_bytes`].
 const IN_MEMORY: usize = 2;
-/// Images that lie on the disk for the Docker daemon at a time. They take no turns of the cluster's registry, so that a
-/// slow daemon holds up no WebAssembly.
+/// Maximum number of archives staged on disk for the Docker daemon at once. They do not use the cluster registry's pull
+/// permits, so that a slow daemon cannot delay WebAssembly pulls.
 const ARCHIVES: usize = 2;
 
-/// The host name of the registry that `image` is in; empty if that is no reference.
+/// The registry host of `image`; empty if the reference is invalid.
 pub fn registry_of(image: &str) -> String {
     reference::parse(image).map(|parsed| parsed.registry().to_owned()).unwrap_or_default()
 }
 
-/// Refuses what is no reference.
+/// Rejects an invalid image reference.
 pub fn check_name(image: &str) -> Result<(), ImageError> {
     reference::parse(image).map(drop)
 }
@@ -90,18 +90,18 @@ struct Inner {
     patience: Timeouts,
     /// By reference, as written in `image:`.
     known: Mutex<HashMap<String, Arc<Image>>>,
-    /// Held by a pull from its last look at `known` until it has written there and to the disk.
+    /// Held by a pull from its last check of `known` until it has updated both that and the disk.
     remembering: tokio::sync::Mutex<()>,
     pulls: Coalesce<(String, Credentials), Result<Arc<Image>, Arc<ImageError>>>,
     slots: PullLimiter,
     in_memory: Arc<Semaphore>,
-    /// Images on their way to the Docker daemon.
+    /// Loads into the Docker daemon that are in progress.
     loads: Coalesce<(String, Credentials), Loaded>,
     /// For the cluster's registry, and for all others.
     archives: [Semaphore; 2],
     /// The daemon's id of each loaded image, by the digest of its config.
     loaded_ids: Mutex<HashMap<String, String>>,
-    /// Images that are volumes.
+    /// Unpacked images for image volumes.
     trees: Trees,
     /// By [`Image::id`].
     bundles: Mutex<HashMap<String, Arc<Bundle>>>,
@@ -110,18 +110,18 @@ struct Inner {
     unpacking: Coalesce<(String, Credentials), Result<PathBuf, Arc<ImageError>>>,
 }
 
-/// What to start [`Images`] with.
+/// The configuration of [`Images`].
 pub struct Config {
-    /// Where blobs and references are kept.
+    /// The directory for blobs and references.
     pub folder: PathBuf,
-    /// The largest component or layer that is taken, in bytes.
+    /// Maximum size of a component or layer, in bytes.
     pub max_bytes: u64,
-    /// How long registries are waited for.
+    /// Timeouts for registries.
     pub patience: Timeouts,
 }
 
 impl Config {
-    /// With the default limit of 256 MiB: interpreters compiled to WebAssembly stay well below.
+    /// A configuration with the default limit of 256 MiB, well above the size of interpreters compiled to WebAssembly.
     pub fn new(folder: PathBuf) -> Self {
         Self { folder, max_bytes: 256 * 1024 * 1024, patience: Timeouts::default() }
     }
@@ -136,48 +136,49 @@ pub struct Image {
     pub id: String,
     /// Digest of the WebAssembly bytes, `sha256:…`.
     pub digest: String,
-    /// Their number.
+    /// The size of the WebAssembly, in bytes.
     pub size: u64,
-    /// The image's `Entrypoint`, where it has one.
+    /// The image's `Entrypoint`, if any.
     pub entrypoint: Vec<String>,
-    /// The image's `Cmd`, where it has one.
+    /// The image's `Cmd`, if any.
     pub cmd: Vec<String>,
     /// The image's environment.
     pub env: Vec<(String, String)>,
-    /// The pull secrets for which the registry gave it, as `namespace/name`, the latest first. Without any it is for all.
+    /// The pull secrets that the registry accepted for it, as `namespace/name`, most recent first. If empty, any pod
+    /// may use it.
     #[serde(default)]
     pub secrets: Vec<String>,
 }
 
-/// Of the secrets that are remembered for an image. For one that drops out, the registry is asked again.
+/// Maximum number of secrets recorded per image. An evicted secret is verified with the registry again.
 const SECRETS_MAX: usize = 1000;
 
 impl Image {
-    /// Whether a pod that names these secrets may have it without a word from the registry.
+    /// Whether a pod with these secrets may use the image without contacting the registry.
     fn is_for(&self, secrets: &[String]) -> bool {
         self.secrets.is_empty() || self.secrets.iter().any(|secret| secrets.contains(secret))
     }
 
-    /// The same, after the registry has given it for another secret, or for none.
+    /// A copy that records that the registry also served the image for `secret`, or without one.
     fn also_for(&self, secret: Option<String>) -> Self {
         let all = secret.map(|new| std::iter::once(new).chain(self.secrets.clone()).take(SECRETS_MAX));
         Self { secrets: all.into_iter().flatten().collect(), ..self.clone() }
     }
 }
 
-/// When to ask the registry.
+/// When to contact the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PullPolicy {
-    /// Each time: a tag may have moved. What it resolves to is fetched only if it is new.
+    /// Every time, since a tag may have moved. The content is fetched only if it has changed.
     Always,
-    /// Only if this node has nothing under that reference.
+    /// Only if the node has no image for the reference.
     IfNotPresent,
-    /// Not at all.
+    /// Never.
     Never,
 }
 
 impl PullPolicy {
-    /// The policy of a container: what it says, or by the tag, as upstream defaults it.
+    /// A container's declared policy, or else upstream's default for its tag.
     pub fn of(declared: Option<&str>, image: &str) -> Self {
         match declared {
             Some("Always") => Self::Always,
@@ -193,76 +194,76 @@ impl PullPolicy {
     }
 }
 
-/// An image that is ready to be started, and how it came.
+/// An image that is ready to start, and whether it was pulled.
 #[derive(Clone, Debug)]
 pub struct Ready {
     /// The image.
     pub image: Arc<Image>,
-    /// How long it took to ask the registry; `None` when that was not needed.
+    /// The duration of the pull; `None` if the registry was not contacted.
     pub pulled_in: Option<Duration>,
 }
 
-/// Why there is no image.
+/// Why an image is not available.
 #[derive(Debug, Error)]
 pub enum ImageError {
-    /// `image:` is not a reference.
+    /// `image:` is not a valid reference.
     #[error("couldn't parse image name {image:?}: {reason}")]
     InvalidName {
-        /// As written.
+        /// The image reference.
         image: String,
-        /// What is wrong with it.
+        /// Why it is invalid.
         reason: String,
     },
-    /// The policy forbids to pull.
+    /// The pull policy forbids pulling.
     #[error("Container image \"{image}\" is not present with pull policy of Never")]
     NeverPull {
-        /// As written.
+        /// The image reference.
         image: String,
     },
-    /// The registry has nothing under that name.
+    /// The registry has no such image.
     #[error("{image}: not found")]
     NotFound {
-        /// As written.
+        /// The image reference.
         image: String,
     },
-    /// The registry wants other credentials.
+    /// The registry denied access.
     #[error("{image}: access denied, it may need imagePullSecrets")]
     Denied {
-        /// As written.
+        /// The image reference.
         image: String,
     },
-    /// The registry cannot be asked now.
+    /// The registry is temporarily unavailable.
     #[error("image pull failed for {image} because the registry is unavailable: {}", chain(source.as_ref()))]
     Unavailable {
-        /// As written.
+        /// The image reference.
         image: String,
-        /// What happened.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The registry gave no usable answer.
+    /// The registry's response is unusable.
     #[error("{image}: {}", chain(source.as_ref()))]
     Registry {
-        /// As written.
+        /// The image reference.
         image: String,
-        /// What happened.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// What came is not what the registry promised.
+    /// The content failed verification, for example against its digest or declared size.
     #[error("{image}: {what}")]
     Untrue {
-        /// As written.
+        /// The image reference.
         image: String,
-        /// Which promise was broken.
+        /// The check that failed.
         what: String,
     },
-    /// More than this node takes.
+    /// The content exceeds this node's size limit.
     #[error("{image}: {what} is larger than the limit of {limit} bytes")]
     TooLarge {
-        /// As written.
+        /// The image reference.
         image: String,
         /// A blob's digest or a file's name.
         what: String,
-        /// In bytes.
+        /// The limit, in bytes.
         limit: u64,
     },
     /// The artifact is not for a WebAssembly runtime.
@@ -271,31 +272,31 @@ pub enum ImageError {
          start the node where a Docker daemon runs, or name its socket with --docker"
     )]
     NotWasm {
-        /// As written.
+        /// The image reference.
         image: String,
-        /// What it is instead.
+        /// A description of the artifact that was found.
         found: String,
     },
-    /// The artifact is for WebAssembly, but not in a form that is understood.
+    /// The artifact is for WebAssembly, but has an unsupported layout.
     #[error("image \"{image}\" cannot be used: {reason}")]
     Layout {
-        /// As written.
+        /// The image reference.
         image: String,
-        /// What is wrong with it.
+        /// The problem with the layout.
         reason: String,
     },
-    /// The disk of this node failed.
+    /// A disk operation on this node failed.
     #[error("failed to store {image} on this node: {}", chain(source))]
     Disk {
-        /// As written.
+        /// The image reference.
         image: String,
-        /// What it said.
+        /// The I/O error.
         source: io::Error,
     },
 }
 
 impl Images {
-    /// Opens the folder and what was kept there. `client` reaches the API server, and through it the cluster's
+    /// Opens the store and loads its contents. `client` connects to the API server, which serves the cluster's
     /// registry. Blocks on the disk.
     pub fn open(config: Config, client: kube::Client) -> io::Result<Self> {
         Self::open_with(config, client, Registries::default())
@@ -303,7 +304,7 @@ impl Images {
 
     /// As [`Images::open`], with settings for external registries.
     pub fn open_with(config: Config, client: kube::Client, registries: Registries) -> io::Result<Self> {
-        // The HTTP client asks for the process's provider; if one is set already, that one is fine.
+        // The HTTP client needs a process-wide crypto provider. One that is already installed is fine.
         rustls::crypto::ring::default_provider().install_default().ok();
         let (trees, blobs) = (Trees::open(&config.folder)?, Blobs::open(config.folder)?);
         let known =
@@ -331,22 +332,22 @@ impl Images {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// What this node has under `reference`, without asking anyone.
+    /// Looks up `reference` locally, without contacting a registry.
     pub fn present(&self, reference: &str) -> Option<Arc<Image>> {
         lock(&self.inner.known).get(reference).cloned()
     }
 
-    /// The same, if a pod with these credentials may have it.
+    /// Like [`Images::present`], but only if a pod with these credentials may use the image.
     pub fn present_for(&self, reference: &str, credentials: &Credentials) -> Option<Arc<Image>> {
         self.present(reference).filter(|image| image.is_for(credentials.secrets()))
     }
 
-    /// All that this node has, in no particular order.
+    /// All images on this node, in no particular order.
     pub fn all(&self) -> Vec<Arc<Image>> {
         lock(&self.inner.known).values().cloned().collect()
     }
 
-    /// The image, pulled if the policy asks for it.
+    /// Returns the image, pulling it if the policy requires.
     pub async fn ensure(
         &self,
         reference: &str,
@@ -354,7 +355,7 @@ impl Images {
         credentials: Credentials,
     ) -> Result<Ready, Arc<ImageError>> {
         let parsed = reference::parse(reference).map_err(Arc::new)?;
-        // Also for a digest, whose bytes cannot change: `Always` is how the registry is asked whether this pod may have them.
+        // This applies even to an immutable digest: `Always` makes the registry check this pod's authorization.
         let here = self.present_for(reference, &credentials);
         if let Some(image) = here.filter(|_| policy != PullPolicy::Always) {
             return Ok(Ready { image, pulled_in: None });
@@ -377,7 +378,7 @@ impl Images {
         match read {
             Ok(Some(bytes)) => Ok(bytes),
             Ok(None) => {
-                // Damaged or removed behind our back: to be pulled again next time.
+                // The blob was corrupted or removed externally. Forget the image, so that it is pulled again.
                 lock(&self.inner.known).remove(&image.reference);
                 let what = format!(
                     "the copy of {} on this node is missing or corrupt; it will be pulled again",

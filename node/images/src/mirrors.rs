@@ -75,7 +75,7 @@ impl Mirrored {
         self.first(|source| Box::pin(source.blob(digest))).await
     }
 
-    /// The login with which the current source is asked.
+    /// The login used for the current source.
     pub(crate) fn login(&self) -> Option<&Login> {
         self.sources[self.current.load(Ordering::Relaxed)].login()
     }

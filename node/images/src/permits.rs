@@ -11,27 +11,27 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::{CLUSTER_REGISTRY, lock};
 
-/// Pulls from one registry at a time; more would only share the same link.
+/// Maximum concurrent pulls from one registry; more would only share the same link.
 const PULLS: usize = 4;
-/// Registries elsewhere that are sure of one pull at a time: more than a cluster commonly uses.
+/// Number of external registries that are guaranteed one concurrent pull each; more than a cluster commonly uses.
 const REGISTRIES: usize = 16;
-/// Further pulls of them all: enough for two to have all their turns.
+/// Total number of extra permits: enough for two registries to use all of theirs.
 const FURTHER: usize = 2 * (PULLS - 1);
 
-/// The turns of all registries.
+/// The pull permits of all registries.
 pub(crate) struct PullLimiter {
     first: PermitPool,
     further: PermitPool,
     cluster: PermitPool,
 }
 
-/// Lets one pull go on until it is dropped.
+/// Permits one pull until it is dropped.
 pub(crate) struct PullPermit<'a> {
     _of_registry: OwnedSemaphorePermit,
     _of_node: SemaphorePermit<'a>,
 }
 
-/// Turns of one kind: so many for each registry, and so many in all.
+/// One class of permits, with a limit per registry and a total limit.
 struct PermitPool {
     each: usize,
     registries: Mutex<HashMap<String, Arc<Semaphore>>>,
@@ -49,12 +49,12 @@ impl Default for PullLimiter {
 }
 
 impl PullLimiter {
-    /// Waits for a turn at a registry.
+    /// Waits for a permit to pull from a registry.
     pub(crate) async fn turn(&self, registry: &str) -> PullPermit<'_> {
         if registry == CLUSTER_REGISTRY {
             return self.cluster.turn(registry).await;
         }
-        // Both are cancel-safe: the one that loses gives back what it has got.
+        // Both are cancel-safe: the losing branch releases what it has acquired.
         tokio::select! {
             biased;
             turn = self.first.turn(registry) => turn,
@@ -74,7 +74,7 @@ impl PermitPool {
         PullPermit { _of_registry: own, _of_node: shared }
     }
 
-    /// Those of one registry. They count while somebody holds them.
+    /// The semaphore of one registry. Entries are retained only while in use.
     fn of(&self, registry: &str) -> Arc<Semaphore> {
         let mut all = lock(&self.registries);
         all.retain(|_, slots| Arc::strong_count(slots) > 1);
@@ -88,7 +88,7 @@ mod tests {
 
     use super::*;
 
-    /// All turns that a registry gets without waiting.
+    /// Takes all permits that a registry can get without waiting.
     fn take<'a>(slots: &'a PullLimiter, registry: &str) -> Vec<PullPermit<'a>> {
         std::iter::from_fn(|| slots.turn(registry).now_or_never()).collect()
     }

@@ -45,7 +45,7 @@ impl Registry<'_> {
     }
 }
 
-/// One pull and its errors' subject.
+/// One pull, with the image name for its errors.
 pub(crate) struct Pull<'a> {
     pub images: &'a Images,
     pub name: &'a str,
@@ -65,12 +65,12 @@ impl Images {
         self.in_time(name, self.pull_from(&pull)).await
     }
 
-    /// Waits for a turn at the registry.
+    /// Waits for a permit to pull from the registry.
     pub(crate) async fn turn(&self, parsed: &Reference) -> PullPermit<'_> {
         self.inner.slots.turn(parsed.registry()).await
     }
 
-    /// Waits for room to hold a module in memory. Who has it must not wait for a registry.
+    /// Waits for a permit to hold a module in memory. The holder must not wait for a registry.
     pub(crate) async fn room(&self) -> OwnedSemaphorePermit {
         self.inner.in_memory.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
@@ -90,7 +90,7 @@ impl Images {
         Ok(Pull { images: self, name, parsed, registry })
     }
 
-    /// What comes of a pull, unless it takes too long.
+    /// Runs a pull with the overall timeout.
     pub(crate) async fn in_time<T>(
         &self,
         name: &str,
@@ -112,7 +112,7 @@ impl Images {
             Some(known) => known.also_for(pull.secret()),
             None => pull.content(&manifest, id).await?,
         };
-        // A pull with another secret may have ended meanwhile.
+        // A pull with another secret may have finished meanwhile.
         let _alone = self.inner.remembering.lock().await;
         let image = match self.present(name).filter(|known| known.id == image.id) {
             Some(known) if known.is_for(pull.secret().as_slice()) => return Ok(known),
@@ -128,12 +128,12 @@ impl Images {
 }
 
 impl Pull<'_> {
-    /// A digest together with the repository.
+    /// The image ID: the repository and `digest`.
     pub(crate) fn id_of(&self, digest: &str) -> String {
         format!("{}/{}@{digest}", self.parsed.registry(), self.parsed.repository())
     }
 
-    /// The pull secret with which the registry was last asked.
+    /// The pull secret used for the last request to the registry.
     pub(crate) fn secret(&self) -> Option<String> {
         match &self.registry {
             Registry::Cluster(_) => None,
@@ -143,7 +143,7 @@ impl Pull<'_> {
         }
     }
 
-    /// The manifest of the image for WebAssembly, and the digest of what the reference names.
+    /// The manifest of the WebAssembly image, and the digest that the reference resolves to.
     async fn manifest(&self) -> Result<(OciImageManifest, String), ImageError> {
         let (manifest, digest) = self.named_manifest(self.parsed).await?;
         let index = match manifest {
@@ -204,7 +204,7 @@ impl Pull<'_> {
         Ok(Image { reference, id, digest, size, entrypoint, cmd, env, secrets })
     }
 
-    /// A config in memory, checked.
+    /// Fetches a config into memory and verifies it.
     pub(crate) async fn config_bytes(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
         self.collect_blob(digest, MANIFEST_BYTES as u64).await
     }
@@ -216,11 +216,11 @@ impl Pull<'_> {
 
     async fn config(&self, digest: &str) -> Result<ImageConfig, ImageError> {
         let bytes = self.config_bytes(digest).await?;
-        // Anything may serve as a config; one that is not JSON of an image simply says nothing.
+        // Any blob may serve as a config. One that is not an image config is treated as empty.
         Ok(serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
-    /// Makes sure that a blob is kept, and returns its size.
+    /// Ensures that a blob is stored, and returns its size.
     pub(crate) async fn keep_blob(
         &self,
         manifest: &OciImageManifest,
@@ -235,10 +235,10 @@ impl Pull<'_> {
         self.keep(digest, stream, size).await.map_err(|error| self.too_long(error, digest, size))
     }
 
-    /// The size of a blob that came from this repository, and is still whole.
+    /// The size of a stored blob, if it came from this repository and is intact.
     async fn kept_size(&self, digest: &str) -> Option<u64> {
         let blobs = &self.images.inner.blobs;
-        // Any registry can name a digest: what came from another repository has to be shown again.
+        // Any registry can name any digest, so a blob from another repository must be downloaded again to prove access.
         let repository = self.id_of("");
         let in_bundle =
             |image| self.images.bundle(image).is_some_and(|it| it.digests().any(|own| own == digest));
@@ -251,7 +251,7 @@ impl Pull<'_> {
         blobs.read(digest).await.ok().flatten().map(|bytes| bytes.len() as u64)
     }
 
-    /// What the manifest says of it, if this node takes as much.
+    /// The layer's declared size, if it is within this node's limit.
     pub(crate) fn size_of(&self, layer: &OciDescriptor) -> Result<u64, ImageError> {
         let (size, limit) = (u64::try_from(layer.size).unwrap_or(0), self.images.inner.max_bytes);
         if size <= limit {
@@ -269,7 +269,7 @@ impl Pull<'_> {
         }
     }
 
-    /// A layer in a file that is gone with its last handle.
+    /// Fetches a layer into an anonymous temporary file.
     pub(crate) async fn file_of(&self, layer: &OciDescriptor) -> Result<File, ImageError> {
         self.fetch(&layer.digest, self.size_of(layer)?).await
     }
@@ -298,7 +298,7 @@ impl Pull<'_> {
         }
     }
 
-    /// Collects a blob in memory and checks it.
+    /// Reads a blob into memory and verifies it.
     async fn collect(
         &self,
         mut stream: BoxStream<'static, io::Result<Bytes>>,
@@ -323,7 +323,7 @@ impl Pull<'_> {
         Ok(bytes)
     }
 
-    /// Refuses an image whose layers, of these sizes, are too many or have more than `limit` bytes together.
+    /// Rejects an image with too many layers, or whose layer `sizes` add up to more than `limit` bytes.
     pub(crate) fn check_layers(&self, sizes: &[u64], limit: u64) -> Result<(), ImageError> {
         if sizes.len() > LAYERS_MAX {
             return Err(self.problem(LayoutError::Unclear(format!("it has more than {LAYERS_MAX} layers"))));

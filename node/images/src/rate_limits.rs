@@ -1,4 +1,4 @@
-//! What the node remembers across pulls to stay within registries' rate limits: manifests, and `Retry-After`.
+//! State shared across pulls to stay within registries' rate limits: cached manifests, and `Retry-After` deadlines.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use crate::lock;
 
-/// Entries of each table. A full table drops an arbitrary one.
+/// Capacity of each table. A full table evicts an arbitrary entry.
 const ENTRIES_MAX: usize = 512;
-/// A larger manifest is fetched each time.
+/// Larger manifests are not cached.
 const MANIFEST_BYTES_MAX: usize = 32 << 10;
 /// The longest `Retry-After` that is honoured.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
@@ -20,7 +20,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 pub(crate) struct RateLimits {
     /// By URL. One is used only after the registry has confirmed its digest to the same login.
     manifests: Mutex<HashMap<String, Bytes>>,
-    /// Until when a repository is not asked, by repository and pull secret.
+    /// The earliest time for the next request, by repository and pull secret.
     pauses: Mutex<HashMap<String, Instant>>,
 }
 
@@ -35,7 +35,7 @@ impl RateLimits {
         }
     }
 
-    /// What is left of a pause.
+    /// The remaining duration of a pause.
     pub(crate) fn pause_of(&self, key: &str) -> Option<Duration> {
         lock(&self.pauses).get(key)?.checked_duration_since(Instant::now())
     }

@@ -14,16 +14,17 @@ use reqwest::redirect::{Attempt, Policy};
 
 use crate::ImageError;
 
-/// Redirects in a row that are followed.
+/// Maximum number of consecutive redirects.
 const REDIRECTS: usize = 5;
 
-/// Where an address is, the farthest first.
+/// The scope of an address, from least to most local.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum AddressScope {
     World,
     Network,
     Machine,
-    /// No registry is there: addresses of a link, which clouds answer at, of groups, and of nobody.
+    /// Never valid for a registry: link-local (including cloud metadata services), multicast, broadcast and unspecified
+    /// addresses.
     Nowhere,
 }
 
@@ -46,21 +47,21 @@ fn place(address: IpAddr) -> AddressScope {
     }
 }
 
-/// What is known of one registry. A cheap handle.
+/// The redirect policy for one registry. A cheap handle.
 #[derive(Clone)]
 pub(crate) struct RedirectPolicy {
     host: Arc<str>,
     place: Arc<Mutex<AddressScope>>,
-    /// It may refer to addresses of this scope, wherever it is itself.
+    /// The registry may redirect to addresses of this scope, regardless of its own.
     granted: AddressScope,
     /// The names of the node's proxies, which the operator chose and not the registry.
     proxies: Arc<[String]>,
 }
 
 impl RedirectPolicy {
-    /// Of the registry at `host`, without a port.
+    /// Creates the policy for the registry at `host`, which has no port.
     pub(crate) fn new(host: &str) -> RedirectPolicy {
-        // A name has its place once it is looked up.
+        // The scope of a host name is determined when it is resolved.
         let known = host.trim_matches(['[', ']']).parse().map_or(AddressScope::World, place);
         RedirectPolicy {
             host: host.into(),
@@ -80,7 +81,7 @@ impl RedirectPolicy {
         self.proxies.iter().any(|proxy| proxy == name)
     }
 
-    /// Refuses an address that the registry must not send this node to. Names are judged when they are looked up.
+    /// Rejects an address that the registry must not redirect to. Host names are checked when they are resolved.
     pub(crate) fn check(&self, url: &Url) -> Result<(), String> {
         let host = url.host_str().unwrap_or_default();
         match host.trim_matches(['[', ']']).parse() {
@@ -104,7 +105,7 @@ impl RedirectPolicy {
         Ok(())
     }
 
-    /// Follows redirects as far as they may go.
+    /// The HTTP client's policy, which follows only permitted redirects.
     pub(crate) fn policy(&self) -> Policy {
         let reach = self.clone();
         Policy::custom(move |attempt: Attempt| {
@@ -149,12 +150,12 @@ impl Resolve for RedirectPolicy {
     }
 }
 
-/// A name that leads where the registry must not send this node. The client tells it as a failure to connect.
+/// A name resolved to an address that the registry must not redirect to. The client reports this as a connect error.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct ForbiddenAddress(String);
 
-/// A registry on this machine that took no request without TLS.
+/// A registry on this machine rejected a request without TLS.
 #[derive(Debug, thiserror::Error)]
 #[error("it requires TLS, but the node uses plain HTTP for registries on its own machine")]
 pub(crate) struct TlsRequired;
@@ -165,8 +166,8 @@ pub(crate) struct TlsRequired;
 pub(crate) struct Overloaded(pub(crate) String);
 
 impl ImageError {
-    /// Whether a registry elsewhere said nothing about the image: no connection, no TLS, silence, 429 or 5xx. Not so if this
-    /// node refused to go where it was sent.
+    /// Whether an external registry gave no result for the image: connection or TLS failure, timeout, 429 or 5xx. False
+    /// if this node refused to follow a redirect.
     pub fn is_unreached(&self) -> bool {
         let Self::Unavailable { source, .. } = self else { return false };
         let first: &(dyn Error + 'static) = source.as_ref();
@@ -237,7 +238,7 @@ mod tests {
         rustls::crypto::ring::default_provider().install_default().ok();
         for (registry, is_unreached) in [("localhost", true), ("registry.example", false)] {
             let client = reqwest::Client::builder().no_proxy().dns_resolver(RedirectPolicy::new(registry));
-            // Nobody listens at port 1.
+            // Nothing listens on port 1.
             let failed = client.build().unwrap().get("http://localhost:1/").send().await.unwrap_err();
             let error = ImageError::Unavailable { image: String::new(), source: Box::new(failed) };
             assert_eq!(error.is_unreached(), is_unreached, "{error}");

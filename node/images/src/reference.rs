@@ -8,7 +8,7 @@ use oci_client::{ParseError, Reference};
 use crate::ImageError;
 
 const DOCKER_HUB: &str = "docker.io";
-/// Bytes of a repository's name at most, and of a tag.
+/// Maximum lengths of a repository name and a tag, in bytes.
 const REPOSITORY_MAX: usize = 255;
 const TAG_MAX: usize = 128;
 
@@ -70,7 +70,7 @@ fn is_path_part(part: &str) -> bool {
     is_joined(part, |between| matches!(between, "." | "_" | "__") || between.bytes().all(|byte| byte == b'-'))
 }
 
-/// Whether it begins and ends with a letter or digit, and all else may stand between two of them.
+/// Whether the text starts and ends with a letter or digit, and `may_join` accepts every separator in between.
 fn is_joined(text: &str, may_join: impl Fn(&str) -> bool) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric();
     text.starts_with(is_plain) && text.ends_with(is_plain) && text.split(is_plain).all(may_join)
@@ -138,7 +138,7 @@ mod tests {
         for number in 0..pieces.len().pow(5) {
             let piece = |place| pieces[number / pieces.len().pow(place) % pieces.len()];
             let image: String = (0..5).map(piece).collect();
-            // It takes a first part in capitals for a path, and a part of a path for a host.
+            // The library's parser mistakes an upper-case first component for a path, and a path component for a host.
             let is_sound =
                 |parsed: &Reference| !parsed.repository().contains('B') && !parsed.registry().contains('_');
             assert_eq!(read(&image).ok(), image.parse().ok().filter(is_sound), "{image}");

@@ -24,7 +24,7 @@ pub struct Registries {
     pub(crate) proxies: Proxies,
 }
 
-/// The file cannot be used. The message has none of its passwords.
+/// The file is invalid or unreadable. The message never contains its passwords.
 #[derive(Debug, Error)]
 #[error("cannot use the registries file {path}: {reason}")]
 pub struct RegistriesError {
@@ -80,7 +80,7 @@ impl Registries {
     pub(crate) fn parse(text: &str, directory: &Path) -> Result<Self, String> {
         let file: File = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-            // A message about a value quotes the value.
+            // The parser's message would quote the value.
             let message = if error.message().starts_with("invalid type") {
                 "the value has the wrong type"
             } else {
@@ -135,12 +135,12 @@ impl Settings {
         Ok(())
     }
 
-    /// Whether the way to this registry is known only to the node, and not to a Docker daemon.
+    /// Whether reaching this registry needs settings that only the node has, and a Docker daemon lacks.
     pub(crate) fn changes_route(&self) -> bool {
         !self.mirrors.is_empty() || self.ca.is_some() || self.plain_http.is_some()
     }
 
-    /// The node's own login at `host`. A helper that fails gives none, since the image may not need one.
+    /// The node's own login for `host`. `None` if the helper fails, since the image may not need one.
     pub(crate) async fn login(&self, host: &str) -> Option<Login> {
         let Some(helper) = &self.credential_helper else {
             return Some(Login::of_node(self.username.clone()?, self.password.clone()?));
@@ -164,7 +164,7 @@ async fn ask_helper(helper: &Path, host: &str) -> std::io::Result<Login> {
     let mut child = command.spawn()?;
     let server = if usual_name(host) == "docker.io" { "https://index.docker.io/v1/" } else { host };
     if let Some(mut input) = child.stdin.take() {
-        // A helper that does not read its input is judged by its output.
+        // Ignore write errors: a helper need not read its input.
         input.write_all(server.as_bytes()).await.ok();
     }
     let output = child.wait_with_output().await?;

@@ -27,22 +27,22 @@ use crate::rate_limits::{self, RateLimits};
 use crate::redirects::{Overloaded, RedirectPolicy, TlsRequired};
 use crate::registries::Registries;
 
-/// What a token service may answer, and a registry that explains an error.
+/// Size limit for a token response or an error response.
 const TEXT_BYTES: usize = 64 * 1024;
-/// A `Retry-After` up to this is waited for within the pull, so many times. A longer one fails the pull.
+/// A `Retry-After` up to this long is waited out within the pull, at most `RETRIES` times. A longer one fails the pull.
 const SHORT_PAUSE: Duration = Duration::from_secs(10);
 const RETRIES: usize = 2;
 
-/// How long this node waits for a registry.
+/// Timeouts for requests to a registry.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// For the next sign of life.
+    /// The connect and read timeout.
     pub silence: Duration,
-    /// A transfer is judged each time that this has passed ...
+    /// The interval over which a transfer's rate is measured.
     pub window: Duration,
-    /// ... and given up if it brought fewer bytes.
+    /// A transfer is aborted if it receives fewer bytes than this per interval.
     pub least_bytes: u64,
-    /// For all of an artifact.
+    /// The timeout for a whole pull.
     pub all: Duration,
 }
 
@@ -69,10 +69,10 @@ pub(crate) struct RemoteRegistry {
     base: Url,
     repository: String,
     reach: RedirectPolicy,
-    /// Those that match the image, and how many of them the registry has turned down.
+    /// The logins that match the image, and how many of them the registry has rejected.
     logins: Vec<Login>,
     turned_down: AtomicUsize,
-    /// What the registry wants to see, once it has said so.
+    /// The `Authorization` header, set after the registry's challenge.
     authorization: Mutex<Option<HeaderValue>>,
     rate_limits: Arc<RateLimits>,
     patience: Timeouts,
@@ -123,7 +123,8 @@ impl RemoteRegistry {
         self.base.authority()
     }
 
-    /// The manifest of a tag or digest. One that is known is confirmed with HEAD, which Docker Hub does not count as a pull.
+    /// Fetches the manifest of a tag or digest. A cached one is revalidated with HEAD, which Docker Hub does not count
+    /// as a pull.
     pub(crate) async fn manifest(&self, name: &str) -> Result<Bytes, RegistryError> {
         let (url, accept) = (self.url(&format!("manifests/{name}"))?, MANIFEST_TYPES.join(", "));
         if let Some(known) = self.rate_limits.manifest(url.as_str()) {
@@ -158,12 +159,12 @@ impl RemoteRegistry {
         &self,
         digest: &str,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
-        // Only the digest is handed on: a descriptor's own URLs could point anywhere.
+        // Only the digest is used: a descriptor's own URLs could point anywhere.
         let url = self.url(&format!("blobs/{digest}"))?;
         Ok(self.paced(self.request(&Method::GET, &url, "*/*").await?))
     }
 
-    /// The login whose turn it is; `None` only if there is none at all.
+    /// The current login; `None` only if there are no logins.
     pub(crate) fn login(&self) -> Option<&Login> {
         self.logins.get(self.turned_down.load(Ordering::Relaxed))
     }
@@ -174,7 +175,7 @@ impl RemoteRegistry {
         Ok(url)
     }
 
-    /// Tries one login after the other. Some registries say "not found" of what a login may not see.
+    /// Tries each login in order. Some registries respond with 404 when a login lacks access.
     async fn request(&self, method: &Method, url: &Url, accept: &str) -> Result<Response, RegistryError> {
         let mut refusal = RegistryError::Denied;
         loop {
@@ -217,7 +218,7 @@ impl RemoteRegistry {
     async fn failure(&self, sender: &str, answer: Response) -> RegistryError {
         let status = answer.status();
         let said = collected(self.paced(answer), TEXT_BYTES).await.ok().flatten().unwrap_or_default();
-        // So Go's servers and nginx answer a request without TLS.
+        // This is how Go's servers and nginx respond to plain HTTP on a TLS port.
         let is_plain = status == StatusCode::BAD_REQUEST && self.base.scheme() == "http";
         if is_plain && String::from_utf8_lossy(&said).contains("HTTPS") {
             return RegistryError::Unavailable(Box::new(TlsRequired));
@@ -259,7 +260,8 @@ impl RemoteRegistry {
         }
     }
 
-    /// What to show to a registry that wants to see something: the password itself, or a token that its service gives.
+    /// Builds the `Authorization` header for a challenge: basic authentication, or a token from the registry's token
+    /// service.
     async fn authorize(&self, challenge: Option<Challenge<'_>>) -> Result<HeaderValue, RegistryError> {
         let Some(challenge) = challenge else {
             let Login { user, password, .. } = self.login().ok_or(RegistryError::Denied)?;
@@ -309,7 +311,7 @@ impl RemoteRegistry {
         }
     }
 
-    /// The body, which ends in an error when it hardly moves.
+    /// The response body, which fails if it falls below the minimum rate.
     fn paced(&self, answer: Response) -> BoxStream<'static, io::Result<Bytes>> {
         let patience = self.patience;
         let body = answer.bytes_stream().map_err(broken_off);
@@ -328,7 +330,7 @@ impl RemoteRegistry {
     }
 }
 
-/// All of a body; `None` if it is longer than `limit`.
+/// Reads a whole body; `None` if it is longer than `limit`.
 async fn collected(
     mut body: BoxStream<'static, io::Result<Bytes>>,
     limit: usize,
@@ -354,13 +356,13 @@ fn header(scheme: &str, value: &str) -> Result<HeaderValue, RegistryError> {
     Ok(header)
 }
 
-/// Of a transfer. A registry that fell silent is told from one that broke off.
+/// Converts a transfer error, distinguishing a timeout from a broken connection.
 fn broken_off(error: reqwest::Error) -> io::Error {
     let kind = if error.is_timeout() { io::ErrorKind::TimedOut } else { io::ErrorKind::Other };
     io::Error::new(kind, error.without_url())
 }
 
-/// The address may hold a signature: it is left out.
+/// Converts a request error. The URL is omitted, since it may contain a signature.
 fn failed(error: reqwest::Error) -> RegistryError {
     let gone = error.is_connect() || error.is_timeout();
     let error = Box::new(error.without_url());
@@ -373,14 +375,14 @@ fn is_this_machine(host: &str) -> bool {
     name == "localhost" || name.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
-/// What a token service answers, by its old and its new name.
+/// A token service's response, which has an old and a new name for the token.
 #[derive(Deserialize)]
 struct TokenResponse {
     token: Option<String>,
     access_token: Option<String>,
 }
 
-/// The first message of the errors that a registry tells.
+/// The first error message in a registry's error response.
 fn explanation(body: &[u8]) -> Option<String> {
     let body: serde_json::Value = serde_json::from_slice(body).ok()?;
     let message = body["errors"][0]["message"].as_str()?;

@@ -277,7 +277,7 @@ async fn a_module_in_an_images_file_system_is_found() {
     );
 }
 
-/// Makes a file or folder look as if nobody had touched it for an hour.
+/// Sets the modification time of a file or directory to an hour ago.
 fn age(path: &Path) {
     let hour_ago = std::time::SystemTime::now() - Duration::from_secs(3600);
     std::fs::File::open(path).unwrap().set_modified(hour_ago).unwrap();
@@ -310,7 +310,7 @@ async fn images_that_nobody_uses_make_room() {
     assert!(blob(used).exists() && used_tree.exists());
     assert!(!blob(unused).exists() && !unused_tree.exists());
     assert_eq!(fixture.images.all(), std::slice::from_ref(used));
-    // What a tag meant before it was moved.
+    // A blob that a tag pointed to before it was moved.
     std::fs::write(blob(unused), "former").unwrap();
     age(&blob(unused));
     assert_eq!(fixture.images.remove_unused(&in_use).unwrap(), 6);

@@ -11,7 +11,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_platform_verifier::Verifier;
 
-/// Trusts the certificates of a PEM file besides the system's, which the hosts of blobs and tokens may need.
+/// Trusts the certificates in a PEM file in addition to the system's, which blob and token hosts may need.
 pub(crate) fn trusting(path: &Path) -> Result<ClientConfig, Box<dyn Error>> {
     let own = CertificateDer::pem_slice_iter(&std::fs::read(path)?).collect::<Result<Vec<_>, _>>()?;
     if own.is_empty() {

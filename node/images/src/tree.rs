@@ -21,17 +21,17 @@ use crate::layout::{self, Compression};
 use crate::pull::Pull;
 use crate::{Credentials, ImageError, Images, PullPolicy, reference};
 
-/// What an image may unpack to.
+/// Maximum unpacked size of an image.
 const TREE_BYTES_MAX: u64 = 4 << 30;
-/// What a file, folder or link counts beside its content: a block of the disk.
+/// The overhead counted for each file, directory or link: one disk block.
 const ENTRY_BYTES: u64 = 4096;
-/// The annotation of a layer that is a file, not an archive: its name.
+/// The annotation that holds the file name of a layer that is a plain file rather than an archive.
 const TITLE: &str = "org.opencontainers.image.title";
-/// What the name of a file begins with that says what is gone of the layers below, and the rest of the one that says all.
+/// The prefix of whiteout files, which delete entries of lower layers, and the suffix of the opaque whiteout.
 const HIDDEN: &str = ".wh.";
 const ALL_HIDDEN: &str = ".wh..opq";
 
-/// Where the folders are.
+/// The directories of unpacked images and of the links to them.
 pub(crate) struct Trees {
     trees: PathBuf,
     names: PathBuf,
@@ -45,30 +45,30 @@ impl Trees {
         Ok(Self { trees: fs::canonicalize(&own.trees)?, names: own.names })
     }
 
-    /// What a reference was last resolved to for one of these secrets, or for none, if it is still here.
+    /// The tree that a reference last resolved to for one of these secrets, or without a secret, if it still exists.
     fn named(&self, reference: &str, secrets: &[String]) -> Option<PathBuf> {
         let mut secrets = secrets.iter().map(|secret| Some(secret.as_str())).chain([None]);
         secrets.find_map(|secret| fs::canonicalize(self.name(reference, secret)).ok())
     }
 
-    /// Where the image with this id is unpacked.
+    /// The directory into which the image with this ID is unpacked.
     pub(crate) fn path_of(&self, id: &str) -> PathBuf {
         self.trees.join(file_name(&digest_of(id.as_bytes())))
     }
 
     fn name(&self, reference: &str, secret: Option<&str>) -> PathBuf {
-        // No reference has a space.
+        // A reference never contains a space.
         let key = secret.map_or_else(|| reference.to_owned(), |secret| format!("{reference} {secret}"));
         self.names.join(file_name(&digest_of(key.as_bytes())))
     }
 
-    /// Remembers what came of a pull; `partial` is a free path in the same file system.
+    /// Links the pulled reference to `tree`. `partial` is an unused path on the same file system.
     fn remember(&self, pull: &Pull<'_>, tree: &Path, partial: &Path) -> io::Result<()> {
         symlink(tree, partial)?;
         fs::rename(partial, self.name(pull.name, pull.secret().as_deref()))
     }
 
-    /// Forgets what references were resolved to, where that is gone.
+    /// Removes the links whose trees were deleted.
     pub(crate) fn forget_gone(&self) -> io::Result<()> {
         for name in fs::read_dir(&self.names)? {
             let name = name?.path();
@@ -79,14 +79,15 @@ impl Trees {
         Ok(())
     }
 
-    /// All that there are.
+    /// The paths of all trees.
     pub(crate) fn all(&self) -> io::Result<Vec<PathBuf>> {
         fs::read_dir(&self.trees)?.map(|tree| Ok(tree?.path())).collect()
     }
 }
 
 impl Images {
-    /// A folder with the files of an image, which is pulled if the policy asks for that. Nobody may change it.
+    /// Returns a directory with the image's files, pulling it if the policy requires. The directory must not be
+    /// modified.
     pub async fn tree(
         &self,
         reference: &str,
@@ -137,7 +138,7 @@ impl Images {
             }
             sync(&partial).await.map_err(disk)?;
             match fs::rename(&partial, &tree) {
-                // Somebody else made it meanwhile, by another name.
+                // A concurrent pull created it under another reference.
                 Err(_) if tree.exists() => {}
                 other => other.map_err(disk)?,
             }
@@ -147,19 +148,19 @@ impl Images {
     }
 }
 
-/// Syncs an unpacked image before it gets its name. Unlike a blob it is never verified again, so files that a power loss
-/// left empty would be served. A lost rename only causes another pull.
+/// Syncs an unpacked image before it is renamed into place. Unlike a blob it is never verified again, so files that a
+/// power loss left empty would be served. A lost rename only causes another pull.
 pub(crate) async fn sync(root: &Path) -> io::Result<()> {
     let root = root.to_owned();
     tokio::task::spawn_blocking(move || isopod_node_pod::dirs::sync_tree(&root)).await?
 }
 
-/// A colon would mean something to whoever mounts it.
+/// Replaces the colon, which is a separator in mount specifications.
 fn file_name(digest: &str) -> String {
     digest.replace(':', "-")
 }
 
-/// The kernel's errors are the disk's; all others are about what came.
+/// Classifies an unpacking error: OS errors are disk errors, and all others are caused by the layer's content.
 pub(crate) fn unpacked(pull: &Pull<'_>, source: io::Error) -> ImageError {
     let image = pull.name.to_owned();
     match source.raw_os_error() {
@@ -168,7 +169,7 @@ pub(crate) fn unpacked(pull: &Pull<'_>, source: io::Error) -> ImageError {
     }
 }
 
-/// Puts a layer over what is in `root`. Returns how many of the `left` bytes may still come.
+/// Applies a layer on top of `root`. Returns what remains of the budget of `left` bytes.
 pub(crate) fn add(
     root: &Path,
     layer: &OciDescriptor,
@@ -176,7 +177,7 @@ pub(crate) fn add(
     left: u64,
     owners: Owners,
 ) -> io::Result<u64> {
-    // What is compared with it has no links either.
+    // Canonical, like the paths that are compared with it.
     let root = &fs::canonicalize(root)?;
     let Ok(archive) = layout::tar(layer) else {
         let title = layer.annotations.as_ref().and_then(|annotations| annotations.get(TITLE));
@@ -190,7 +191,7 @@ pub(crate) fn add(
             .checked_sub(size + name.components().count() as u64 * ENTRY_BYTES)
             .ok_or_else(|| io::Error::other(format!("more than {left} bytes")));
     };
-    // What is gone of the layers below goes first, wherever in the archive that is said.
+    // Apply whiteouts first, regardless of their position in the archive.
     each_entry(&mut file, archive.compression, left, owners, |entry| match entry.path() {
         Ok(path) => hide(root, &inside(&path)),
         Err(error) => Err(error),
@@ -198,7 +199,7 @@ pub(crate) fn add(
     let mut taken = 0;
     each_entry(&mut file, archive.compression, left, owners, |entry| {
         let path = inside(&entry.path()?);
-        // The folders on its way are made with it.
+        // Count the missing parent directories, which are created too.
         let made = path.ancestors().take_while(|part| fs::symlink_metadata(root.join(part)).is_err()).count();
         taken = entry.size().saturating_add(made as u64 * ENTRY_BYTES).saturating_add(taken);
         if taken > left {
@@ -223,7 +224,8 @@ pub(crate) fn add(
     Ok(left.saturating_sub(taken))
 }
 
-/// A new file at `name` in `root`. What the layers below have on its way gives place to it: a link may lead anywhere.
+/// Creates the file `name` in `root`, replacing any parent that is not a real directory: a symlink could point
+/// anywhere.
 fn create_over(root: &Path, name: &Path) -> io::Result<File> {
     let mut path = root.to_owned();
     for folder in name.parent().into_iter().flatten() {
@@ -238,7 +240,7 @@ fn create_over(root: &Path, name: &Path) -> io::Result<File> {
     File::create_new(path)
 }
 
-/// Goes through an archive from its beginning. One that unpacks to more than `limit` bytes is cut there, which is an error.
+/// Visits each entry of an archive, from its start. Fails if it unpacks to more than `limit` bytes.
 fn each_entry(
     file: &mut File,
     compression: Compression,
@@ -254,17 +256,17 @@ fn is_marker(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(HIDDEN.as_bytes()))
 }
 
-/// The path without what could lead out of the folder it is meant for.
+/// Strips the components that could escape the target directory.
 fn inside(path: &Path) -> PathBuf {
     path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
 }
 
-/// Removes what a file by this name, of a layer above, says is gone.
+/// If `marker` is a whiteout file, removes the entries that it deletes.
 fn hide(root: &Path, marker: &Path) -> io::Result<()> {
     let name = marker.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let Some(hidden) = name.strip_prefix(HIDDEN) else { return Ok(()) };
     let parent = root.join(marker.parent().unwrap_or(Path::new("")));
-    // A link of a layer below may lead anywhere.
+    // A symlink from a lower layer may point anywhere.
     let parent = match fs::canonicalize(parent) {
         Ok(parent) if parent.starts_with(root) => parent,
         _ => return Ok(()),
@@ -327,7 +329,7 @@ mod tests {
     #[test]
     fn a_layer_lies_over_those_below_and_hides_what_it_says() {
         let folder = TempDir::new().unwrap();
-        // As where the node's folder is reached through a link.
+        // As when the node's directory is reached through a symlink.
         let root = folder.path().join("link");
         fs::create_dir(folder.path().join("real")).unwrap();
         symlink("real", &root).unwrap();
@@ -360,7 +362,7 @@ mod tests {
         added.unwrap();
         assert_eq!(names(outside.path()), ["kept"]);
         assert!(root.exists());
-        // What would be written there is refused or left out.
+        // The write is either rejected or skipped.
         let _ = add_all(&root, vec![layer(&[(&through_link, Some("x"))])]);
         assert_eq!(names(outside.path()), ["kept"]);
     }

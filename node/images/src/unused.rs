@@ -13,15 +13,15 @@ use isopod_node_pod::dirs::remove;
 
 use crate::{Bundle, Image, Images, lock};
 
-/// What came later than this may be of a container that is about to start, as with the kubelet.
+/// Minimum age for deletion, as in the kubelet: a newer image may belong to a container that is about to start.
 const YOUNG: Duration = Duration::from_secs(120);
 
-/// What of a node's images is in use.
+/// The node's images that are in use.
 #[derive(Debug, Default)]
 pub struct ImagesInUse {
     /// Digests of components that containers run.
     pub components: HashSet<String>,
-    /// Folders that volumes lead to.
+    /// The directories that image volumes link to.
     pub trees: HashSet<PathBuf>,
 }
 
@@ -35,7 +35,7 @@ pub struct Unused {
     pub bytes: u64,
 }
 
-/// The images of the node's pods, whether their containers run or wait to.
+/// The images of the node's pods, whether their containers are running or waiting.
 #[derive(Default)]
 pub(crate) struct Held {
     by_pod: HashMap<String, Vec<Arc<Image>>>,
@@ -45,7 +45,7 @@ pub(crate) struct Held {
 type Bundles = HashMap<String, Arc<Bundle>>;
 
 impl Images {
-    /// Keeps the image until [`Images::release`] is called for the pod with this uid.
+    /// Protects the image from deletion until [`Images::release`] is called for the pod with this UID.
     #[doc(hidden)]
     pub fn hold(&self, pod: &str, image: &Arc<Image>) {
         let mut held = lock(&self.inner.held);
@@ -55,7 +55,7 @@ impl Images {
         }
     }
 
-    /// Ends the holds of a pod, and notes when its images were last needed. Blocks on the disk.
+    /// Releases a pod's images, and records when they were last needed. Blocks on the disk.
     #[doc(hidden)]
     pub fn release(&self, pod: &str) {
         let images = lock(&self.inner.held).by_pod.remove(pod).unwrap_or_default();
@@ -69,13 +69,13 @@ impl Images {
         }
     }
 
-    /// Notes that the images of all pods are held. Until then, after a start, [`Images::unused`] is `None`.
+    /// Marks the images of all pods as held. From startup until this call, [`Images::unused`] returns `None`.
     #[doc(hidden)]
     pub fn set_all_held(&self) {
         lock(&self.inner.held).is_complete = true;
     }
 
-    /// Where the module with this digest is, if it is on this node. Blocks on the disk.
+    /// The path of the module with this digest, if it is on this node. Blocks on the disk.
     #[doc(hidden)]
     pub fn module_path(&self, digest: &str) -> Option<PathBuf> {
         self.inner.blobs.path(digest).filter(|path| path.exists())
@@ -88,7 +88,7 @@ impl Images {
         is_complete.then(|| self.list_unused(used)).transpose()
     }
 
-    /// Deletes the images that are not `used`. Returns how many bytes that gave. Blocks on the disk.
+    /// Deletes the images that are not `used`. Returns the number of bytes freed. Blocks on the disk.
     pub fn remove_unused(&self, used: &ImagesInUse) -> io::Result<u64> {
         // A bundle that shares a module with a running container stays too.
         let bundles = lock(&self.inner.bundles).clone().into_values();
@@ -98,8 +98,8 @@ impl Images {
         self.delete(self.list_unused(&used)?.into_iter().map(|unused| unused.path).collect(), &used)
     }
 
-    /// Deletes these paths of [`Images::unused`] unless they are needed by now, and the images that they are part of.
-    /// Returns how many bytes that gave. Blocks on the disk.
+    /// Deletes these paths from [`Images::unused`], unless they have since become needed, and the images that they are
+    /// part of. Returns the number of bytes freed. Blocks on the disk.
     #[doc(hidden)]
     pub fn delete(&self, mut paths: HashSet<PathBuf>, used: &ImagesInUse) -> io::Result<u64> {
         let (blobs, mut trash) = (&self.inner.blobs, Vec::new());
@@ -117,7 +117,7 @@ impl Images {
             remove(&blobs.reference(reference))?;
         }
         paths.extend(broken.values().map(|bundle| bundle.directory().to_owned()));
-        // Renamed first, so that neither a pull nor a restart finds half of a directory.
+        // Rename first, so that neither a pull nor a restart finds a partly deleted directory.
         for path in paths {
             let moved = blobs.partial();
             // A full disk may have no room for the new name.
@@ -133,7 +133,7 @@ impl Images {
         Ok(freed)
     }
 
-    /// By what is on the disk, since no reference leads to what a tag meant before it was moved.
+    /// Scans the disk, since no reference points to the previous target of a moved tag.
     fn list_unused(&self, used: &ImagesInUse) -> io::Result<Vec<Unused>> {
         let bundles = lock(&self.inner.bundles).clone();
         let needed = self.needed(used, &bundles);
@@ -157,7 +157,7 @@ impl Images {
         modules.chain(held).chain(used.trees.iter().cloned()).collect()
     }
 
-    /// Its modules and its bundle.
+    /// The paths of an image's modules and bundle.
     fn paths_of(&self, image: &Image, bundles: &Bundles) -> Vec<PathBuf> {
         let bundle = bundles.get(&image.id);
         let digests = bundle.into_iter().flat_map(|bundle| bundle.digests()).chain([&image.digest]);
@@ -174,7 +174,7 @@ fn is_young(path: &Path) -> bool {
     modified(path).is_some_and(|at| at.elapsed().is_ok_and(|age| age < YOUNG))
 }
 
-/// What a file, or a folder with all that is in it, takes.
+/// The size of a file, or the total size of a directory.
 fn size(path: &Path) -> u64 {
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_dir() => {

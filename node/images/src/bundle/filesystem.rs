@@ -1,4 +1,4 @@
-//! Unpacks an image in runwasi's style: layers of a file system that holds modules, or that lie beside a Wasm layer.
+//! Unpacks a runwasi-style image: file system layers that either contain the modules or accompany a Wasm layer.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -18,7 +18,7 @@ use crate::layout::{self, LayoutError, Process};
 use crate::pull::Pull;
 use crate::{ImageError, tree};
 
-/// Modules in one file system at most.
+/// Maximum number of modules in one file system.
 const MAX_MODULES: usize = 64;
 
 impl Pull<'_> {
@@ -31,7 +31,7 @@ impl Pull<'_> {
         layer: Option<String>,
     ) -> Result<Arc<Bundle>, ImageError> {
         let layers = manifest.layers.iter().filter(|it| !is_wasm_layer(&it.media_type));
-        // Beside a Wasm layer there may be others that are not archives, such as a runtime's settings.
+        // An image with a Wasm layer may have other layers that are not archives, such as a runtime's settings.
         let layers: Vec<_> = layers.filter(|it| layer.is_none() || it.media_type.contains("tar")).collect();
         let sizes = layers.iter().map(|layer| layout::tar(layer).map(|tar| tar.size));
         let sizes = sizes.collect::<Result<Vec<_>, _>>().map_err(|error| self.problem(error))?;

@@ -15,10 +15,10 @@ use crate::layer::{Owners, each_entry};
 use crate::layout::{Compression, LayoutError};
 use crate::pull::Pull;
 
-/// The bytes of all files of an application at most. A file counts as at least one block.
+/// Maximum total size of an application's files. A file counts as at least one block.
 const MAX_BYTES: u64 = 1 << 30;
 const BLOCK_BYTES: u64 = 4096;
-/// One file at most; it is held in memory to be hashed.
+/// Maximum size of one file, which is held in memory for hashing.
 const MAX_FILE_BYTES: u64 = 256 << 20;
 
 impl Pull<'_> {
@@ -117,7 +117,7 @@ impl Files {
                 self.charge(
                     parent.ancestors().take_while(|path| !path.exists()).count() as u64 * BLOCK_BYTES,
                 )?;
-                // Of two files with one path, the later counts.
+                // If two files have the same path, the later one wins.
                 let linked =
                     fs::create_dir_all(parent).and_then(|()| match fs::hard_link(&source, &target) {
                         Err(_) if target.is_file() => {

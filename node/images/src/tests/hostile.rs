@@ -11,7 +11,7 @@ use super::*;
 
 type Answer = Response<BoxBody<Bytes, io::Error>>;
 
-/// Answers every request by its path and what it shows as authorization.
+/// Produces a response from a request's path and `Authorization` header.
 type Rule = Arc<dyn Fn(&str, &str) -> Answer + Send + Sync>;
 
 pub(super) fn plain(status: u16, name: &'static str, value: &str, body: impl Into<Bytes>) -> Answer {
@@ -23,7 +23,7 @@ pub(super) fn ok(body: impl Into<Bytes>) -> Answer {
     plain(200, "x", "", body)
 }
 
-/// Pieces of `size` bytes for ever, each after a pause.
+/// An endless body of `size`-byte chunks, each after a pause.
 fn endless(size: usize, pause: Duration) -> Answer {
     let pieces = stream::repeat(()).then(move |()| async move {
         tokio::time::sleep(pause).await;
@@ -51,7 +51,7 @@ pub(super) async fn registry(rule: Rule) -> SocketAddr {
     address
 }
 
-/// What a pull from such a registry ends with, by a node that waits some moments only, for a pod that has no password.
+/// Pulls from such a registry with short timeouts and no credentials.
 async fn pull(rule: Rule) -> Result<Arc<Image>, String> {
     pull_with(rule, &[]).await
 }
@@ -80,7 +80,7 @@ async fn pull_from(address: SocketAddr, logins: &[(&str, &str)]) -> Result<Arc<I
     pulled.map(|ready| ready.image).map_err(|error| error.to_string())
 }
 
-/// A manifest of one layer that has so many bytes by its own word.
+/// A manifest with one layer of the declared `size`.
 pub(super) fn manifest(digest: &str, size: u64) -> String {
     let part =
         |kind: &str, digest: &str, size: u64| json!({"mediaType": kind, "digest": digest, "size": size});
@@ -120,7 +120,7 @@ async fn transfers_without_end_are_given_up() {
 #[tokio::test]
 async fn a_registry_that_says_nothing_is_unavailable() {
     const UNAVAILABLE: &str = "because the registry is unavailable: ";
-    // It takes the request and never answers, or begins to answer and falls silent: in a manifest, in a blob.
+    // The registry accepts the request and never responds, or stalls in the middle of a manifest or a blob.
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let error = pull_from(mute.local_addr().unwrap(), &[]).await.unwrap_err();
     assert!(error.contains(UNAVAILABLE) && error.ends_with("operation timed out"), "{error}");
@@ -142,7 +142,7 @@ async fn a_registry_that_says_nothing_is_unavailable() {
 
 #[tokio::test]
 async fn nobody_is_sent_to_where_no_registry_is() {
-    // 0.0.0.0 leads to this machine: should the node ask after all, this hears it.
+    // 0.0.0.0 reaches this machine, so this server detects a request that the node should not have sent.
     let reached = Arc::new(AtomicBool::new(false));
     let hears = reached.clone();
     let trap = registry(Arc::new(move |_, _| {

@@ -11,10 +11,10 @@ use super::*;
 use crate::daemon::{self, Daemon, PullError};
 
 type Reply = Response<Full<Bytes>>;
-/// Responds to a request, written as `METHOD URI AUTHORIZATION BODY`; `None` lets the content respond.
+/// Responds to a request, written as `METHOD URI AUTHORIZATION BODY`; `None` serves the stored content.
 type Rule = fn(&str, SocketAddr, usize) -> Option<Reply>;
 
-/// A registry with the artifact `v1`, and the requests that it got.
+/// A registry with the artifact `v1`, and the requests that it received.
 struct Fake {
     address: SocketAddr,
     log: Arc<Mutex<Vec<String>>>,
@@ -172,7 +172,8 @@ async fn a_helpers_identity_token_is_exchanged_at_the_second_challenge() {
     Box::pin(images.ensure(&registry.image(), PullPolicy::Always, credentials)).await.unwrap();
 }
 
-/// A proxy that takes every CONNECT to `registry`, with a self-signed CA certificate for `registry.test` in front.
+/// A proxy that routes every CONNECT to `registry`, terminating TLS with a self-signed CA certificate for
+/// `registry.test`.
 async fn tls_proxy(registry: SocketAddr, directory: &TempDir) -> String {
     let mut parameters = rcgen::CertificateParams::new(["registry.test".to_owned()]).unwrap();
     parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

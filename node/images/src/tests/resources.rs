@@ -12,7 +12,7 @@ const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 const FOR_WASM: &[u8] = br#"{"os": "wasip1", "architecture": "wasm"}"#;
 
-/// A daemon that notes what it is given.
+/// A daemon that records the images loaded into it.
 #[derive(Clone, Default)]
 pub(super) struct FakeDaemon {
     images: Arc<Mutex<HashMap<String, daemon::Image>>>,
@@ -44,7 +44,7 @@ impl Daemon for FakeDaemon {
     }
 }
 
-/// Waits until somebody else holds or waits for room in memory.
+/// Waits until another task holds or waits for a memory permit.
 async fn room_is_wanted(images: &Images) {
     let wanted = async {
         while Arc::strong_count(&images.inner.in_memory) == 1 {
@@ -65,7 +65,7 @@ async fn replicas_share_what_is_given_to_docker() {
     }
     assert_eq!(*lock(&daemon.layers), ["files"], "once for all");
     assert!(fixture.requests() < 10, "they share the looks at the manifest, too");
-    // The tag has moved since the daemon got it.
+    // The tag has moved since the image was loaded.
     lock(&daemon.images).get_mut(name).unwrap().id = digest_of(b"former");
     fixture.images.load(name, daemon.clone()).await.unwrap().unwrap();
     assert_eq!(*lock(&daemon.layers), ["files", "files"]);

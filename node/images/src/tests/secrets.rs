@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::hostile::{manifest, ok, plain, registry};
 use super::*;
 
-/// The name of an image that the password `good` gets. To `blind` the registry says that there is none.
+/// Returns the name of an image that needs the password `good`. The password `blind` gets a 404.
 async fn private_image() -> String {
     let basic = |password: &str| format!("Basic {}", STANDARD.encode(format!("u:{password}")));
     let (good, blind) = (basic("good"), basic("blind"));
@@ -22,7 +22,7 @@ async fn private_image() -> String {
     format!("{address}/app:v1")
 }
 
-/// Of a pod that names these secrets, before they are read.
+/// The credentials of a pod that names these secrets, before they are read.
 fn named(namespace: &str, secrets: &[&str]) -> Credentials {
     let secrets: Vec<_> = secrets.iter().map(|name| json!({"name": name})).collect();
     let spec = json!({"containers": [], "imagePullSecrets": secrets});
@@ -30,7 +30,7 @@ fn named(namespace: &str, secrets: &[&str]) -> Credentials {
     Credentials::named_by(&serde_json::from_value::<Pod>(pod).unwrap())
 }
 
-/// The same after they are read. Each has its name as the password for the image's registry.
+/// The credentials after the secrets are read. Each secret's name is its password for the image's registry.
 fn read(namespace: &str, secrets: &[&str], image: &str) -> Credentials {
     let mut credentials = named(namespace, secrets);
     let host = registry_of(image);
@@ -41,7 +41,8 @@ fn read(namespace: &str, secrets: &[&str], image: &str) -> Credentials {
     credentials
 }
 
-/// Opens the folder as a node that starts, and says whether a pod gets the image: the same to run and as a volume.
+/// Opens the store as a starting node would, and returns whether a pod gets the image. Running it and mounting it as a
+/// volume must agree.
 async fn gets(folder: &TempDir, image: &str, policy: PullPolicy, credentials: Credentials) -> bool {
     let images = open(folder, "127.0.0.1:1".parse().unwrap());
     let runs = images.ensure(image, policy, credentials.clone()).await.is_ok();
