@@ -19,19 +19,19 @@ use self::wire::Protocol;
 use crate::response::{Body, text};
 use crate::upgrade::{SPDY, UpgradeRequest, Upgrades, to_spdy, to_web_socket};
 
-/// Clients' connections at once on this node.
+/// Maximum concurrent sessions on this node.
 const SESSIONS_MAX: usize = 256;
 
-/// What a client wants of a container.
+/// The operation that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// To run a command beside its own.
+    /// Run an additional command in the container.
     Exec,
-    /// To be connected to its own.
+    /// Connect to the container's main process.
     Attach,
 }
 
-/// Takes clients' connections to programs.
+/// Serves `exec` and `attach` sessions.
 #[derive(Clone)]
 pub struct Streams {
     consoles: Consoles,
@@ -39,7 +39,7 @@ pub struct Streams {
 }
 
 impl Streams {
-    /// To these containers; sessions end with `shutdown`.
+    /// Creates a server for the containers in `consoles`. Sessions end on `shutdown`.
     pub fn new(consoles: Consoles, shutdown: CancellationToken) -> Self {
         Self { consoles, sessions: Upgrades::new(SESSIONS_MAX, shutdown) }
     }
@@ -49,7 +49,7 @@ impl Streams {
         self.sessions.ended().await;
     }
 
-    /// Takes over the connection of a request for `/exec/<namespace>/<pod>/<container>` or `/attach/…`.
+    /// Upgrades the connection of a request for `/exec/<namespace>/<pod>/<container>` or `/attach/…`.
     pub fn answer<B>(
         &self,
         verb: Verb,
@@ -77,7 +77,7 @@ impl Streams {
     }
 }
 
-/// Whether the container can do what is asked; else why not, and what to do instead.
+/// Checks that the container supports the request. The error gives the reason and an alternative.
 fn allowed(verb: Verb, console: &Console, asked: &StreamOptions, container: &str) -> Result<(), String> {
     match (verb, &console.exec) {
         (Verb::Exec, None) => Err(format!(
@@ -91,7 +91,7 @@ fn allowed(verb: Verb, console: &Console, asked: &StreamOptions, container: &str
     }
 }
 
-/// What a client's connection carries.
+/// The protocol of a client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Transport {
     WebSocket(Protocol),

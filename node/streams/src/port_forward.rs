@@ -33,26 +33,26 @@ use crate::response::{Body, text};
 use crate::spdy;
 use crate::upgrade::{SPDY, UpgradeRequest, Upgrades, to_spdy, to_web_socket};
 
-/// Clients' connections at once on this node.
+/// Maximum concurrent sessions on this node.
 const SESSIONS_MAX: usize = 256;
-/// Single requests to pods at once.
+/// Maximum concurrent proxied requests to pods.
 const REQUESTS_MAX: usize = 1024;
-/// Connections into pods at once, and ports of one request.
+/// Maximum concurrent pod connections per session, and maximum ports per request.
 const CONNECTIONS_MAX: usize = 128;
-/// How long a pod may take to take a connection.
+/// Timeout for connecting to a pod.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A client that says nothing for so long has gone: a client that lives sends pings or bytes, or comes again.
+/// A client that sends nothing for this long is disconnected. A live one sends pings or data, or reconnects.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
-/// Pieces of data that wait for the client, and for each connection into a pod.
+/// Capacity of the queue to the client, and of the queue to each pod connection.
 const QUEUE: usize = 16;
-/// How much is read from a pod at once.
+/// Size of the buffer for reading from a pod.
 const PIECE_BYTES: usize = 32 << 10;
 
 const SPDY_IN_WEBSOCKET: &str = "SPDY/3.1+portforward.k8s.io";
 const CHANNELS: &str = "v4.channel.k8s.io";
 const SPDY_PROTOCOL: &str = "portforward.k8s.io";
 
-/// Takes clients' connections into this node's pods.
+/// Forwards clients' connections to this node's pods.
 #[derive(Clone)]
 pub struct PortForwarder {
     pods: PodDialer,
@@ -60,19 +60,19 @@ pub struct PortForwarder {
     requests: Upgrades,
 }
 
-/// The way into this node's pods.
+/// Opens connections to this node's pods.
 #[derive(Clone)]
 pub struct PodDialer {
-    /// All addresses that pods can have.
+    /// The range of pod addresses.
     pub range: Range,
-    /// Which of them have a network of their own.
+    /// The local pods, with their network namespaces if they have any.
     pub local: LocalPods,
     /// Reaches components for which the node has no socket, as on port 80 without root.
     pub outbound: Option<Arc<dyn Outbound>>,
 }
 
 impl PodDialer {
-    /// The address, if it is one of a pod.
+    /// Parses an address, if it is a pod address.
     fn find(&self, address: &str) -> Option<IpAddr> {
         address.parse().ok().filter(|address| self.range.contains(*address))
     }
@@ -106,8 +106,8 @@ impl PodDialer {
         })))
     }
 
-    /// As [`Self::connect`], and if nobody listens there, to the pod's localhost. Only a pod with a network of its own has one: that of any
-    /// other is the machine's.
+    /// Like [`Self::connect`], but falls back to the pod's localhost if the connection is refused. Only pods with their
+    /// own network namespace have one; for the others it would be the host's.
     async fn connect_within(&self, to: SocketAddr) -> io::Result<Stream> {
         let refused = match self.connect(to).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => error,
@@ -128,15 +128,15 @@ impl PodDialer {
 /// The pod that a client wants to reach.
 #[derive(Clone)]
 struct Target {
-    /// As messages name it.
+    /// The pod's name, for error messages.
     pod: String,
     address: IpAddr,
-    /// Cancelled before the address can be another pod's.
+    /// Cancelled before the address can be assigned to another pod.
     lease: CancellationToken,
     doors: PodDialer,
 }
 
-/// What the client's connection carries.
+/// The protocol of the client's connection.
 #[derive(Debug, PartialEq, Eq)]
 enum Protocol {
     SpdyInWebSocket,
@@ -145,7 +145,7 @@ enum Protocol {
 }
 
 impl PortForwarder {
-    /// Into these pods; sessions end with `shutdown`.
+    /// Creates a forwarder to `pods`. Sessions end on `shutdown`.
     pub fn new(pods: PodDialer, shutdown: CancellationToken) -> Self {
         let requests = Upgrades::new(REQUESTS_MAX, shutdown.clone());
         Self { pods, sessions: Upgrades::new(SESSIONS_MAX, shutdown), requests }
@@ -157,7 +157,7 @@ impl PortForwarder {
         self.requests.ended().await;
     }
 
-    /// Takes over the connection of a request for `/portForward/<namespace>/<pod>/<uid>/<address>`.
+    /// Upgrades the connection of a request for `/portForward/<namespace>/<pod>/<uid>/<address>`.
     pub fn answer<B>(
         &self,
         (namespace, pod, uid): (&str, &str, &str),
@@ -188,7 +188,7 @@ impl PortForwarder {
     }
 }
 
-/// Which protocol the client's headers ask for.
+/// Selects the protocol from the client's headers.
 fn agreed(headers: &HeaderMap, query: &str) -> Result<Protocol, String> {
     let offered = match UpgradeRequest::of(headers) {
         UpgradeRequest::Spdy(_) => return Ok(Protocol::Spdy),
@@ -198,7 +198,7 @@ fn agreed(headers: &HeaderMap, query: &str) -> Result<Protocol, String> {
         }
     };
     if offered.is_empty() {
-        // As in Kubernetes, who names no protocol means channels.
+        // As in Kubernetes, offering no protocol selects channels.
         return ports(query).map(Protocol::Channels);
     }
     for own in &offered {
@@ -261,22 +261,22 @@ where
 /// Why a session ended before its client ended it.
 #[derive(Debug, thiserror::Error)]
 enum SessionError {
-    /// The client's connection.
+    /// The client's connection failed.
     #[error("the client's connection failed")]
     Connection(#[from] io::Error),
-    /// What the client said.
+    /// The client violated the protocol.
     #[error("the client violated the protocol")]
     Protocol(#[from] spdy::ProtocolError),
-    /// Nothing came for too long.
+    /// The idle timeout expired.
     #[error("the session was idle for four hours")]
     Idle,
-    /// The node has given up the pod's address.
+    /// The node has released the pod's address.
     #[error("the pod no longer exists")]
     Gone,
 }
 
-/// Carries bytes between one connection into the pod and the client, until the pod ends it. `up` gives what the client
-/// sends; its end is passed on. `frame` makes what goes to the client.
+/// Relays bytes between the client and one connection to the pod, until the pod closes it. `up` yields the client's
+/// data, and its end is forwarded. `frame` encodes data for the client.
 async fn carry(
     target: &Target,
     port: u16,
@@ -286,14 +286,14 @@ async fn carry(
 ) -> Result<(), String> {
     let failed = |error: io::Error| format!("error forwarding port {port} to pod {}: {error}", target.pod);
     let stream = target.doors.connect_within(SocketAddr::new(target.address, port)).await.map_err(failed)?;
-    // Asked after connecting: the address may have changed hands meanwhile.
+    // Checked after connecting, since the address may have been reassigned meanwhile.
     if target.lease.is_cancelled() {
         return Err(failed(io::Error::other(SessionError::Gone)));
     }
     let (mut read, mut write) = tokio::io::split(stream);
     let upward = async {
         while let Some(bytes) = up.recv().await {
-            // The pod may have closed this direction; what it still says is worth having.
+            // The pod may have closed only this direction, so keep reading its output.
             if write.write_all(&bytes).await.is_err() {
                 break;
             }
@@ -305,14 +305,14 @@ async fn carry(
         let mut piece = vec![0; PIECE_BYTES];
         loop {
             let read = read.read(&mut piece).await.map_err(failed)?;
-            // The client has gone when nobody takes its frames any more.
+            // A closed channel means that the client has disconnected.
             if read == 0 || down.send(frame(&piece[..read])).await.is_err() {
                 return Ok(());
             }
         }
     };
     tokio::select! {
-        // Cancel-safe: both are given up together.
+        // Cancel-safe: both directions are dropped together.
         () = upward => Ok(()),
         result = downward => result,
     }

@@ -10,9 +10,9 @@ pub(crate) use self::headers::Deflater;
 pub use self::headers::Headers;
 use self::headers::Inflater;
 
-/// Largest frame that is read; clients send some tens of kilobytes.
+/// Maximum frame size; clients send tens of kilobytes.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Bytes before every frame's content.
+/// Size of the frame header.
 const PREFIX_BYTES: usize = 8;
 
 const VERSION: u16 = 0x8003;
@@ -24,28 +24,28 @@ const GOAWAY: u16 = 7;
 const HEADERS: u16 = 8;
 const FIN: u8 = 1;
 
-/// Status of a stream that is ended before its time: the peer has gone.
+/// Reset status for a stream that is aborted because its other end is gone.
 const CANCEL: u32 = 5;
-/// Status of a stream that is refused.
+/// Reset status for a refused stream.
 const REFUSED: u32 = 3;
 
-/// What the peer says.
+/// A frame from the peer.
 #[derive(Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Frame {
-    /// A stream begins; `is_last` says that the peer will send nothing on it.
+    /// Opens a stream. `is_last` means that the peer will send nothing on it.
     Open { stream: u32, headers: Headers, is_last: bool },
-    /// Bytes of a stream; `is_last` says that these are the last.
+    /// Data on a stream. `is_last` marks the end of the stream.
     Data { stream: u32, bytes: Bytes, is_last: bool },
-    /// A stream ends at once.
+    /// Aborts a stream.
     Reset { stream: u32 },
-    /// Wants the same number back.
+    /// A ping, whose number must be echoed.
     Ping { number: u32 },
     /// No more streams will be opened.
     GoAway,
 }
 
-/// Why the session cannot go on.
+/// An error that ends the session.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The frame is larger than 1 MiB.
@@ -54,15 +54,15 @@ pub enum ProtocolError {
     /// Not SPDY/3.
     #[error("frame has version {0:#06x}, expected SPDY/3.1")]
     Version(u16),
-    /// The frame ends before its fields do.
+    /// The frame is truncated.
     #[error("frame is too short for its type {0}")]
     Short(u16),
-    /// A block of headers that cannot be read.
+    /// A malformed header block.
     #[error("invalid headers: {0}")]
     Headers(&'static str),
 }
 
-/// Takes frames out of a stream of bytes.
+/// Decodes frames from a byte stream.
 pub struct Decoder {
     buffer: BytesMut,
     inflater: Inflater,
@@ -75,12 +75,12 @@ impl Decoder {
         Self { buffer: BytesMut::new(), inflater: Inflater::new() }
     }
 
-    /// More bytes of the peer.
+    /// Appends bytes received from the peer.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next whole frame that means something here, if it has arrived.
+    /// Returns the next complete frame, if there is one, skipping unsupported types.
     #[expect(clippy::should_implement_trait, reason = "`None` means that more input is needed, not the end")]
     pub fn next(&mut self) -> Result<Option<Frame>, ProtocolError> {
         while let Some((head, flags, content)) = self.take()? {
@@ -121,12 +121,12 @@ impl Decoder {
         Ok(match kind {
             SYN_STREAM => {
                 let stream = number()?;
-                // The stream that it belongs to, its priority and slot mean nothing here.
+                // Skip the associated stream ID, the priority and the slot.
                 number()?;
                 content.try_get_u16().map_err(|_| ProtocolError::Short(kind))?;
                 Some(Frame::Open { stream, headers: self.inflater.headers(&content)?, is_last })
             }
-            // All blocks go through one inflater: one that nobody needs must be read too.
+            // All blocks share one zlib stream, so unused ones must be decompressed too.
             SYN_REPLY | HEADERS => {
                 number()?;
                 self.inflater.headers(&content)?;
@@ -151,7 +151,7 @@ pub(crate) fn accept(stream: u32, deflater: &mut Deflater) -> Bytes {
     frame.freeze()
 }
 
-/// Bytes of a stream, which must be fewer than 16 MiB.
+/// Encodes a data frame, which must be smaller than 16 MiB.
 pub(crate) fn data(stream: u32, bytes: &[u8], is_last: bool) -> Bytes {
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + bytes.len());
     frame.put_u32(stream);
@@ -160,7 +160,7 @@ pub(crate) fn data(stream: u32, bytes: &[u8], is_last: bool) -> Bytes {
     frame.freeze()
 }
 
-/// Ends a stream at once: its other end is gone.
+/// Aborts a stream whose other end is gone.
 pub(crate) fn cancel(stream: u32) -> Bytes {
     reset(stream, CANCEL)
 }
@@ -170,7 +170,7 @@ pub(crate) fn refuse(stream: u32) -> Bytes {
     reset(stream, REFUSED)
 }
 
-/// The answer to a ping.
+/// Encodes the response to a ping.
 pub(crate) fn pong(number: u32) -> Bytes {
     let mut frame = control(PING, 4);
     frame.put_u32(number);

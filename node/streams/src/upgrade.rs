@@ -13,12 +13,12 @@ use tokio_util::task::TaskTracker;
 
 use crate::response::{Body, text};
 
-/// What older clients speak instead of WebSocket.
+/// The protocol that older clients use instead of WebSocket.
 pub(crate) const SPDY: &str = "SPDY/3.1";
-/// Where clients and servers of [`SPDY`] agree on what is spoken inside it.
+/// The header that negotiates the subprotocol inside [`SPDY`].
 pub(crate) const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 
-/// The connections that are taken over now. A cheap handle.
+/// Tracks the open upgraded connections. A cheap handle.
 #[derive(Clone)]
 pub(crate) struct Upgrades {
     room: Arc<Semaphore>,
@@ -27,18 +27,18 @@ pub(crate) struct Upgrades {
 }
 
 impl Upgrades {
-    /// None yet, and so many at once at most; all end with `shutdown`.
+    /// Allows at most `most` concurrent connections, which all end on `shutdown`.
     pub(crate) fn new(most: usize, shutdown: CancellationToken) -> Self {
         Self { room: Arc::new(Semaphore::new(most)), tasks: TaskTracker::new(), shutdown }
     }
 
-    /// Waits until all have ended.
+    /// Waits until all connections have ended.
     pub(crate) async fn ended(&self) {
         self.tasks.close();
         self.tasks.wait().await;
     }
 
-    /// Drives a connection of our own until it ends; `false` if there are too many.
+    /// Drives an outbound connection until it ends. Returns `false` if the limit is reached.
     pub(crate) fn keep<E: std::fmt::Display>(
         &self,
         connection: impl Future<Output = Result<(), E>> + Send + 'static,
@@ -54,7 +54,7 @@ impl Upgrades {
         true
     }
 
-    /// Answers with `response`, and then has `serve` use the connection; or says that there are too many.
+    /// Returns `response`, and passes the upgraded connection to `serve`. Returns 429 if the limit is reached.
     pub(crate) fn take<B, F>(
         &self,
         request: &mut Request<B>,
@@ -83,19 +83,19 @@ impl Upgrades {
     }
 }
 
-/// What a client wants its connection to become, with the protocols that it offers, in its order.
+/// The upgrade that a client requests, with the subprotocols that it offers in its order of preference.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum UpgradeRequest<'a> {
     /// A WebSocket.
     WebSocket(Vec<&'a str>),
     /// A SPDY session.
     Spdy(Vec<&'a str>),
-    /// Nothing that is known here.
+    /// No supported upgrade.
     Other,
 }
 
 impl<'a> UpgradeRequest<'a> {
-    /// Reads it from the request's headers.
+    /// Parses the request's headers.
     pub(crate) fn of(headers: &'a HeaderMap) -> Self {
         let upgrade = headers.get(header::UPGRADE).and_then(|value| value.to_str().ok()).unwrap_or_default();
         if upgrade.eq_ignore_ascii_case(SPDY) {
@@ -114,10 +114,10 @@ fn listed<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<&'a str> {
     lists.flat_map(|list| list.split(',')).map(str::trim).filter(|own| !own.is_empty()).collect()
 }
 
-/// Tells a client that its connection becomes a WebSocket that speaks `protocol`.
+/// The response that upgrades to a WebSocket with the subprotocol `protocol`.
 pub(crate) fn to_web_socket(headers: &HeaderMap, protocol: &'static str) -> Response<Body> {
     let mut response = switching("websocket", header::SEC_WEBSOCKET_PROTOCOL, protocol);
-    // A client breaks off when it is told a protocol that it did not offer (RFC 6455, 4.1).
+    // A client fails the connection if the response names a protocol that it did not offer (RFC 6455, 4.1).
     if listed(headers, &header::SEC_WEBSOCKET_PROTOCOL).is_empty() {
         response.headers_mut().remove(header::SEC_WEBSOCKET_PROTOCOL);
     }
@@ -129,7 +129,7 @@ pub(crate) fn to_web_socket(headers: &HeaderMap, protocol: &'static str) -> Resp
     response
 }
 
-/// Tells a client that its connection becomes a SPDY session that carries `protocol`.
+/// The response that upgrades to SPDY with the subprotocol `protocol`.
 pub(crate) fn to_spdy(protocol: &'static str) -> Response<Body> {
     switching(SPDY, STREAM_PROTOCOL, protocol)
 }

@@ -14,58 +14,59 @@ use tokio_tungstenite::tungstenite;
 use super::wire::Malformed;
 use crate::spdy;
 
-/// A session in which neither side says anything for so long is over, as upstream. kubectl lives by pings.
+/// A session without traffic in either direction is closed after this, as upstream. kubectl's pings keep it open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
-/// How long a client may take to answer a goodbye.
+/// Timeout for the client to acknowledge the close.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a client that cannot be heard is sent something, to learn whether it is still there.
+/// Interval of heartbeats, which detect a disconnect while the client's messages are not being read.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
-/// What a client says.
+/// A message from the client.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ClientMessage {
-    /// Something to the program.
+    /// Data for the program's standard input.
     Input(Bytes),
-    /// Nothing more will come for the program.
+    /// The end of standard input.
     InputEnded,
-    /// Its terminal is this large now.
+    /// The terminal was resized.
     Size(Size),
-    /// Nothing that means something here.
+    /// A message that only counts as activity.
     Nothing,
 }
 
-/// What a client is told.
+/// A message to the client.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ServerMessage {
-    /// Something that the program said.
+    /// The program's output.
     Output(logs::Stream, Bytes),
-    /// Nothing, but sending it fails once the client has gone. It asks for no answer, which would wait behind the input.
+    /// An empty message whose send fails if the client has disconnected. It needs no response, which would queue behind
+    /// the input.
     Heartbeat,
-    /// How the program ended: the last there is to tell.
+    /// The program's exit status; the final message.
     Outcome(Outcome),
 }
 
 /// Why a session ended before its program did.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    /// The client's connection, or its end.
+    /// The client's connection failed.
     #[error("the client's connection failed")]
     WebSocket(#[from] tungstenite::Error),
-    /// What the client said.
+    /// The client sent a malformed message.
     #[error("the client violated the protocol")]
     Malformed(#[from] Malformed),
-    /// What the client said.
+    /// The client violated the SPDY protocol.
     #[error("the client violated the protocol")]
     Spdy(#[from] spdy::ProtocolError),
-    /// The client went.
+    /// The client disconnected.
     #[error("the client disconnected")]
     Left,
-    /// Nothing was said for too long.
+    /// The idle timeout expired.
     #[error("the session was idle for four hours")]
     Idle,
 }
 
-/// Carries what both say until the program has ended or the client has gone.
+/// Relays messages in both directions until the program exits or the client disconnects.
 pub(super) async fn run(
     asked: &StreamOptions,
     program: impl Future<Output = Result<Program, String>>,
@@ -78,7 +79,7 @@ pub(super) async fn run(
     };
     outgoing.send(ServerMessage::Outcome(outcome)).await?;
     outgoing.close().await?;
-    // A connection that ends before the client has answered looks to it like a failure.
+    // The client treats it as a failure if the connection closes before it has acknowledged the close.
     let answered = async { while let Some(Ok(_)) = incoming.next().await {} };
     tokio::time::timeout(GOODBYE_TIMEOUT, answered).await.ok();
     Ok(())
@@ -107,7 +108,7 @@ async fn carry(
     })
 }
 
-/// Passes on what the program says. Returns what kept it from being heard to its end, if anything did.
+/// Forwards the program's output. Returns the error that interrupted it, if any.
 async fn tell(
     asked: &StreamOptions,
     mut output: BoxStream<'static, Result<(logs::Stream, Bytes), String>>,
@@ -115,12 +116,12 @@ async fn tell(
     active: &Notify,
     stalled: &Notify,
 ) -> Result<Option<String>, Error> {
-    // As upstream: an empty piece says that the program can be spoken to.
+    // As upstream, an empty message signals that the program is ready for input.
     let first = if asked.stdout { logs::Stream::Stdout } else { logs::Stream::Stderr };
     outgoing.send(ServerMessage::Output(first, Bytes::new())).await?;
     loop {
         let piece = tokio::select! {
-            // Cancel-safe: neither takes anything before it is ready.
+            // Cancel-safe: neither consumes anything until it completes.
             piece = output.next() => piece,
             () = stalled.notified() => {
                 outgoing.send(ServerMessage::Heartbeat).await?;
@@ -139,7 +140,7 @@ async fn tell(
     }
 }
 
-/// Passes on what the client says, until it leaves.
+/// Forwards the client's input until it disconnects.
 async fn hear(
     asked: &StreamOptions,
     mut input: Box<dyn Input>,
@@ -163,14 +164,14 @@ async fn hear(
     Error::Left
 }
 
-/// Waits until the program has taken some input. The end of the connection is not seen meanwhile, so heartbeats are due.
+/// Waits for the program to accept input. A disconnect cannot be read meanwhile, so this triggers heartbeats.
 async fn wait_for_program(mut taken: BoxFuture<'_, ()>, stalled: &Notify) {
     while tokio::time::timeout(HEARTBEAT, &mut taken).await.is_err() {
         stalled.notify_one();
     }
 }
 
-/// Passes on the latest size of the client's terminal. Never returns.
+/// Forwards the latest size of the client's terminal. Never returns.
 async fn resize(control: &dyn Control, mut wanted: watch::Receiver<Option<Size>>) {
     while wanted.changed().await.is_ok() {
         let size = *wanted.borrow_and_update();

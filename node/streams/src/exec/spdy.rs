@@ -16,17 +16,17 @@ use super::session::{self, ClientMessage, Error, ServerMessage};
 use super::wire::{Malformed, status};
 use crate::spdy::{self, Decoder, Deflater, Frame};
 
-/// The form that is spoken; all clients that are still about know it.
+/// The protocol version, which all clients still in use support.
 pub(super) const PROTOCOL: &str = "v4.channel.k8s.io";
 
-/// A client opens its streams at once.
+/// Timeout for a client to open its streams, which it normally does immediately.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Frames that wait for the client.
+/// Capacity of the queue of frames to the client.
 const QUEUE: usize = 16;
-/// How much is read at once.
+/// Size of the read buffer.
 const PIECE_BYTES: usize = 32 << 10;
 
-/// The numbers of the program's streams on this connection; 0 for one that there is not.
+/// The IDs of the program's streams on this connection; 0 for a stream that is not open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct StreamIds {
     error: u32,
@@ -37,7 +37,7 @@ struct StreamIds {
 }
 
 impl StreamIds {
-    /// The place of a stream that the client names.
+    /// The field for a stream type.
     fn of(&mut self, kind: &str) -> Option<&mut u32> {
         match kind {
             "error" => Some(&mut self.error),
@@ -49,7 +49,7 @@ impl StreamIds {
         }
     }
 
-    /// Whether all are there that the client said it would use.
+    /// Whether all streams that the client requested are open.
     fn are_all(&self, asked: &StreamOptions) -> bool {
         let there = |number: u32, wanted: bool| number > 0 || !wanted;
         there(self.error, true)
@@ -60,7 +60,7 @@ impl StreamIds {
     }
 }
 
-/// Serves until the program has ended or the client has gone.
+/// Serves until the program exits or the client disconnects.
 pub(super) async fn serve<T>(
     connection: T,
     asked: &StreamOptions,
@@ -91,19 +91,19 @@ where
         });
         session::run(asked, program, Box::pin(client.says()), Box::pin(outgoing)).await
     };
-    // The writer ends once nobody has anything to tell the client any more.
+    // The writer ends when all senders are dropped.
     let (talked, ()) = tokio::join!(talked, written);
     talked
 }
 
-/// What is sent for something that the client is told.
+/// Encodes a message to the client as frames.
 fn frames(numbers: StreamIds, told: ServerMessage) -> Vec<Bytes> {
     match told {
         ServerMessage::Output(logs::Stream::Stdout, bytes) => vec![spdy::data(numbers.stdout, &bytes, false)],
-        // A client that wants no output has no stream for the first, empty piece.
+        // A client that requested no output has no stream for the initial empty message.
         ServerMessage::Output(logs::Stream::Stderr, _) if numbers.stderr == 0 => Vec::new(),
         ServerMessage::Output(logs::Stream::Stderr, bytes) => vec![spdy::data(numbers.stderr, &bytes, false)],
-        // A client ignores an odd ping that is not its own (SPDY/3.1, 2.6.5).
+        // A client ignores a ping with an odd ID that it did not send (SPDY/3.1, 2.6.5).
         ServerMessage::Heartbeat => vec![spdy::pong(u32::MAX)],
         ServerMessage::Outcome(outcome) => {
             let outputs = [numbers.stdout, numbers.stderr].into_iter().filter(|number| *number > 0);
@@ -120,9 +120,9 @@ struct Client<T> {
     decoder: Decoder,
     deflater: Deflater,
     numbers: StreamIds,
-    /// To the client itself.
+    /// Frames to send to the client.
     out: mpsc::Sender<Bytes>,
-    /// Said already, and not yet handed on.
+    /// Messages received and not yet forwarded.
     said: VecDeque<ClientMessage>,
 }
 
@@ -135,7 +135,7 @@ impl<T: AsyncRead> Client<T> {
     /// Waits until the client has opened its streams.
     async fn open(&mut self, asked: &StreamOptions) -> Result<StreamIds, Error> {
         while !self.numbers.are_all(asked) {
-            // Nobody takes it yet.
+            // Nothing consumes the queue yet.
             self.said.retain(|said| !matches!(said, ClientMessage::Nothing));
             if self.said.len() > QUEUE {
                 return Err(Malformed::Early.into());
@@ -161,7 +161,7 @@ impl<T: AsyncRead> Client<T> {
         })
     }
 
-    /// Takes the next bytes of the client.
+    /// Reads and decodes the next bytes from the client.
     async fn hear(&mut self) -> Result<(), Error> {
         let mut piece = BytesMut::with_capacity(PIECE_BYTES);
         if self.read.read_buf(&mut piece).await.unwrap_or(0) == 0 {
@@ -171,7 +171,7 @@ impl<T: AsyncRead> Client<T> {
         while let Some(frame) = self.decoder.next()? {
             self.take(frame).await?;
         }
-        // Also a sign of life.
+        // Any read counts as activity.
         self.said.push_back(ClientMessage::Nothing);
         Ok(())
     }
@@ -189,7 +189,7 @@ impl<T: AsyncRead> Client<T> {
                 };
                 say(&self.out, answer).await?;
             }
-            // No stream has this number, but those that are not open.
+            // 0 is not a valid stream ID, and would match the streams that are not open.
             Frame::Data { stream: 0, .. } => {}
             Frame::Data { stream, bytes, is_last } if stream == self.numbers.stdin => {
                 if !bytes.is_empty() {

@@ -19,7 +19,7 @@ use super::wire::Malformed;
 use super::*;
 use crate::spdy::tests;
 
-/// A program that says again what it hears, and ends with the code of its control once its input has ended.
+/// A program that echoes its input, and exits with its control's code when the input ends.
 struct Echo {
     code: i64,
     sizes: mpsc::UnboundedSender<Size>,
@@ -77,7 +77,7 @@ async fn begin(
     WebSocketStream::from_raw_socket(client, Role::Client, None).await
 }
 
-/// All that the node says on each stream, up to its goodbye.
+/// Collects what the node sends on each stream, until it closes the connection.
 async fn all(socket: &mut WebSocketStream<DuplexStream>) -> [String; 4] {
     let mut said = [const { String::new() }; 4];
     loop {
@@ -105,7 +105,7 @@ async fn a_program_hears_and_says_until_its_input_ends() {
         }
     };
     send(&mut socket, &[b"\0one ", b"\x04{\"Width\":90,\"Height\":20}"]).await;
-    // Of a program that has ended the size means nothing.
+    // Wait for the resize, which would be ignored once the program has exited.
     assert_eq!(sizes.recv().await, Some(Size { width: 90, height: 20 }));
     send(&mut socket, &[b"\0two", b"\xff\0", b"\0late"]).await;
     let [_, out, error, outcome] = all(&mut socket).await;
@@ -210,7 +210,7 @@ async fn a_spdy_client_cannot_pile_up_input_before_its_streams_are_open() {
     assert!(matches!(served, Err(session::Error::Malformed(Malformed::Early))), "{served:?}");
 }
 
-/// A program that neither says nor reads anything, while the other end of its input is kept.
+/// A program that neither writes nor reads, as long as the returned end of its input is held.
 fn deaf() -> (Program, DuplexStream) {
     let (input, unread) = tokio::io::duplex(1);
     let output = futures::stream::pending().boxed();

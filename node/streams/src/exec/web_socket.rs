@@ -11,10 +11,10 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSoc
 use super::session::{self, Error, ServerMessage};
 use super::wire::Protocol;
 
-/// Largest message that is read, as upstream: libraries send whole files in one.
+/// Maximum message size, as upstream: libraries send whole files in one message.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
-/// Serves until the program has ended or the client has gone.
+/// Serves until the program exits or the client disconnects.
 pub(super) async fn serve<T>(
     connection: T,
     protocol: Protocol,
@@ -31,7 +31,7 @@ where
     let (outgoing, incoming) = socket.split();
     let incoming = incoming.map(|message| Ok(protocol.read(message?)?));
     let messages = |told: ServerMessage| {
-        // Clients take any other goodbye for a failure.
+        // Clients treat any other close code as a failure.
         let goodbye = || Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }));
         let last = matches!(told, ServerMessage::Outcome(_)).then(goodbye);
         stream::iter(protocol.message(&told).into_iter().chain(last).map(Ok))

@@ -19,34 +19,34 @@ const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const OUTCOME: u8 = 3;
 const SIZE: u8 = 4;
-/// Not a stream: the one whose number follows has ended.
+/// Not a stream: signals the end of the stream whose number follows.
 const ENDED: u8 = 255;
 
-/// Which form is spoken.
+/// The protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
-    /// The client can say that its input has ended.
+    /// The client can signal the end of its input.
     V5,
     /// The outcome is a Status.
     V4,
-    /// The same, in text.
+    /// Version 4 in base64.
     V4Base64,
-    /// The outcome is a sentence, if it is none that is wished for.
+    /// The outcome is plain text, and is sent only on failure.
     V1,
-    /// The same, in text.
+    /// Version 1 in base64.
     V1Base64,
 }
 
-/// A message that the protocol does not know.
+/// A message that violates the protocol.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
-    /// Text that should be base64.
+    /// Invalid base64.
     #[error("a message is not valid base64")]
     Base64,
-    /// A size that is none.
+    /// An invalid terminal size.
     #[error("a terminal size is not of the form {{\"Width\":80,\"Height\":24}}")]
     Size,
-    /// Much is said while streams are missing.
+    /// Too many messages before all streams were opened.
     #[error("input arrived before all streams were open")]
     Early,
 }
@@ -54,7 +54,7 @@ pub(super) enum Malformed {
 impl Protocol {
     const ALL: [Self; 5] = [Self::V5, Self::V4, Self::V4Base64, Self::V1, Self::V1Base64];
 
-    /// As clients name it.
+    /// The subprotocol name.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::V5 => "v5.channel.k8s.io",
@@ -65,7 +65,7 @@ impl Protocol {
         }
     }
 
-    /// The first of the client's protocols that is spoken here. As in Kubernetes, who names none means the oldest.
+    /// Selects the first supported protocol that the client offers. As in Kubernetes, offering none selects the oldest.
     pub(super) fn agreed(offered: &[&str]) -> Result<Self, String> {
         if offered.is_empty() {
             return Ok(Self::V1);
@@ -81,10 +81,10 @@ impl Protocol {
         matches!(self, Self::V4Base64 | Self::V1Base64)
     }
 
-    /// What a message of the client means.
+    /// Decodes a message from the client.
     pub(super) fn read(self, message: Message) -> Result<ClientMessage, Malformed> {
         let mut content = match message {
-            // Clients also send text where bytes were agreed on.
+            // Clients may send text messages even in a binary protocol.
             Message::Text(_) | Message::Binary(_) => message.into_data(),
             _ => return Ok(ClientMessage::Nothing),
         };
@@ -104,7 +104,7 @@ impl Protocol {
         })
     }
 
-    /// What is sent for something that the client is told, if anything is.
+    /// Encodes a message to the client; `None` if this protocol sends nothing for it.
     pub(super) fn message(self, told: &ServerMessage) -> Option<Message> {
         let with_status = !matches!(self, Self::V1 | Self::V1Base64);
         Some(match told {
@@ -134,7 +134,7 @@ fn exited(code: i64) -> String {
     format!("command terminated with exit code {code}")
 }
 
-/// How a program ended, as a Status.
+/// Encodes a program's outcome as a Status.
 pub(super) fn status(outcome: &Outcome) -> String {
     let status = match outcome {
         Outcome::Done => json!({"metadata": {}, "status": "Success"}),

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::{IDLE_TIMEOUT, QUEUE, SessionError, Target, carry, session};
 
-/// Serves until the client leaves or all of its connections have ended.
+/// Serves until the client disconnects or all of its connections have ended.
 pub(super) async fn run(
     target: Arc<Target>,
     ports: &[u16],
@@ -43,7 +43,7 @@ async fn read(
         let Some(bytes) = bytes.map_err(|_| SessionError::Idle)? else { return Ok(()) };
         let mut bytes = bytes?;
         let Ok(channel) = bytes.try_get_u8() else { continue };
-        // Nothing is expected on the channels of errors.
+        // No data is expected on error channels.
         let up = ups.get(usize::from(channel / 2)).filter(|_| channel % 2 == 0 && !bytes.is_empty());
         if let Some(up) = up {
             up.send(bytes).await.ok();

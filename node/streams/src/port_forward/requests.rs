@@ -22,15 +22,16 @@ use crate::response::{Body, text};
 
 const PREFIX: &str = "/podProxy/";
 
-/// Marks what is said here, where the pod could not be asked, so that nobody takes it for the pod's answer.
+/// Marks an error response from the node when the pod was unreachable, so that it is not mistaken for the pod's
+/// response.
 const NOT_REACHED: HeaderName = HeaderName::from_static("isopod-not-reached");
 
-/// A body that can be sent on to a pod.
+/// A body that can be forwarded to a pod.
 pub trait RequestBody: hyper::body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static {}
 
 impl<B: hyper::body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static> RequestBody for B {}
 
-/// What a request is for.
+/// The destination of a request.
 #[derive(Debug, PartialEq, Eq)]
 struct ProxyTarget {
     is_tls: bool,
@@ -39,7 +40,7 @@ struct ProxyTarget {
 }
 
 impl PortForwarder {
-    /// Has the pod answer.
+    /// Forwards a request to the pod, and returns its response.
     pub async fn hand_on(&self, request: Request<impl RequestBody>) -> Response<Body> {
         self.exchange(request).await.unwrap_or_else(|error| {
             let mut response = text(StatusCode::BAD_GATEWAY, error.to_string());
@@ -99,7 +100,7 @@ impl PortForwarder {
         let response = response.map(|_| Body::default());
         Ok(self.sessions.take(&mut shell, response, move |mut client| async move {
             match pod.await {
-                // A side that breaks off has ended too.
+                // An error on either side also just ends the relay.
                 Ok(pod) => drop(tokio::io::copy_bidirectional(&mut client, &mut TokioIo::new(pod)).await),
                 Err(error) => tracing::debug!(%error, "pod connection upgrade failed"),
             }
@@ -107,7 +108,8 @@ impl PortForwarder {
     }
 }
 
-/// The pod's request, and what is left of the member's: its connection, should the pod take that over.
+/// Splits the member's request into a shell that holds its connection, in case the pod upgrades, and the request for
+/// the pod.
 fn for_pod<B>(request: Request<B>, path: Uri) -> (Request<()>, Request<B>) {
     let upgrade = request.headers().get(header::UPGRADE).cloned();
     let (mut parts, body) = request.into_parts();

@@ -16,7 +16,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::{CONNECTIONS_MAX, IDLE_TIMEOUT, QUEUE, SessionError, Target, carry};
 use crate::spdy::{self, Decoder, Deflater, Frame, Headers};
 
-/// Serves until the client leaves.
+/// Serves until the client disconnects.
 pub(super) async fn run(
     target: Arc<Target>,
     incoming: impl Stream<Item = io::Result<Bytes>> + Unpin,
@@ -38,7 +38,7 @@ pub(super) async fn run(
     }
 }
 
-/// Writes apart from reading, so that neither waits for the other.
+/// Writes independently of reading, so that neither blocks the other.
 pub(super) async fn write(
     mut queue: mpsc::Receiver<Bytes>,
     outgoing: impl Sink<Bytes, Error = io::Error>,
@@ -55,16 +55,16 @@ struct Session {
     out: mpsc::Sender<Bytes>,
     deflater: Deflater,
     streams: HashMap<u32, Open>,
-    /// Streams whose other half has not come yet, by request id.
+    /// Streams whose counterpart has not been opened yet, by request ID.
     halves: HashMap<String, Half>,
     connections: JoinSet<()>,
 }
 
 /// A stream that the client may still send on.
 enum Open {
-    /// Nothing is expected here.
+    /// An error stream, on which no data is expected.
     Error,
-    /// A connection's bytes.
+    /// The data stream of a connection.
     Data { up: Option<mpsc::Sender<Bytes>>, connection: Option<AbortHandle> },
 }
 
@@ -113,7 +113,7 @@ impl Session {
                 if let Some(Open::Data { up: Some(up), .. }) = self.streams.get(&stream)
                     && !bytes.is_empty()
                 {
-                    // Closed when the connection has ended; its end is on its way to the client.
+                    // The channel is closed if the connection has ended; the client is already being notified.
                     up.send(bytes).await.ok();
                 }
                 if is_last {
@@ -131,7 +131,7 @@ impl Session {
         }
     }
 
-    /// The client sends no more on a stream.
+    /// Handles the client's half-close of a stream.
     fn end(&mut self, stream: u32) {
         match self.streams.get_mut(&stream) {
             Some(Open::Error) => drop(self.streams.remove(&stream)),
@@ -150,10 +150,10 @@ impl Session {
             _ => return self.say(spdy::refuse(stream)).await,
         };
         let port = headers.get("port").and_then(|port| port.parse().ok()).filter(|port| *port > 0);
-        // Clients that name no request open the error stream first, and the data stream right after it.
+        // Clients that send no request ID open the error stream first, and the data stream right after it.
         let first = if is_data { stream.saturating_sub(2) } else { stream };
         let request = headers.get("requestid").map_or_else(|| format!("stream {first}"), str::to_owned);
-        // A half that was let in gets its other one, or it would keep its place for ever.
+        // Always accept the counterpart of an accepted stream, which would otherwise hold its slot forever.
         let has_room = self.halves.contains_key(&request)
             || self.streams.len() < CONNECTIONS_MAX * 2 && self.halves.len() < CONNECTIONS_MAX;
         let (true, true, Some(port)) = (is_new, has_room, port) else {
@@ -172,7 +172,7 @@ impl Session {
         self.pair(request, half);
     }
 
-    /// Connects once both halves are there.
+    /// Connects once both streams are open.
     fn pair(&mut self, request: String, half: Half) {
         let other = match self.halves.entry(request) {
             Entry::Vacant(place) => {
@@ -184,7 +184,7 @@ impl Session {
         let (data, port, up, error) = match (half, other) {
             (Half::Data { stream, port, up }, Half::Error { stream: error })
             | (Half::Error { stream: error }, Half::Data { stream, port, up }) => (stream, port, up, error),
-            // Twice the same half: the older one waits for nothing.
+            // Two streams of the same type: the older one can never be paired.
             (half, other) => {
                 self.streams.remove(&half.stream());
                 self.streams.remove(&other.stream());

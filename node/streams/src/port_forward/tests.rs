@@ -12,7 +12,7 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 use super::*;
 use crate::spdy::{Deflater, tests::open};
 
-/// A pod that says every line again in capitals, and closes when the client has no more to say.
+/// A pod that echoes each line in upper case, and closes when the client's input ends.
 async fn pod() -> (Arc<Target>, u16) {
     let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let listener = TcpListener::bind((address, 0)).await.unwrap();
@@ -35,7 +35,7 @@ async fn pod() -> (Arc<Target>, u16) {
     (Arc::new(Target { pod: "ns/p".into(), address, lease, doors }), port)
 }
 
-/// A port where nobody listens.
+/// A port that nothing listens on.
 async fn closed_port() -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     listener.local_addr().unwrap().port()
@@ -47,7 +47,7 @@ async fn web_socket(protocol: Protocol, target: Arc<Target>) -> WebSocketStream<
     WebSocketStream::from_raw_socket(client, Role::Client, None).await
 }
 
-/// Frames of the node: (stream, bytes, is_last) of data frames, in the order of arrival, until `last` have ended.
+/// Collects the node's data frames as (stream, bytes, is_last), in order of arrival, until `last` streams have ended.
 async fn data_frames(socket: &mut WebSocketStream<DuplexStream>, last: usize) -> Vec<(u32, String, bool)> {
     let (mut bytes, mut frames) = (Vec::new(), Vec::new());
     while frames.iter().filter(|(_, _, is_last)| *is_last).count() < last {
@@ -92,7 +92,7 @@ async fn two_connections_share_a_session() {
     bytes.extend(spdy::data(3, b"first", false));
     bytes.extend(spdy::data(7, b"second", true));
     bytes.extend(spdy::data(3, b", and more", true));
-    // However the messages are cut.
+    // Frames need not align with messages.
     for piece in bytes.chunks(11) {
         socket.send(Message::binary(piece.to_vec())).await.unwrap();
     }
@@ -132,7 +132,7 @@ async fn a_port_where_nobody_listens_is_told_on_the_error_stream() {
     let told = data_frames(&mut socket, 1).await;
     let expected = format!("error forwarding port {closed} to pod ns/p: Connection refused");
     assert!(text_of(&told, 1).starts_with(&expected), "{told:?}");
-    // The session lives on.
+    // The session is still usable.
     let mut bytes = opened(port, &mut deflater, 5, 7);
     bytes.extend(spdy::data(7, b"still here", true));
     socket.send(Message::binary(bytes)).await.unwrap();
@@ -183,7 +183,7 @@ async fn a_session_ends_with_its_pod_and_never_reaches_the_next_at_that_address(
     local.share_host(address);
     tokio::time::timeout(Duration::from_secs(20), served).await.expect("the session ends");
     assert!(local.lease_of(address, "mine").is_none(), "no new one begins");
-    // A connection that was on its way.
+    // A connection that was already being opened.
     let ((_, up), (down, _frames)) = (mpsc::channel(1), mpsc::channel(1));
     let refused = carry(&target, port, up, &down, Bytes::copy_from_slice).await.unwrap_err();
     assert!(refused.ends_with("the pod no longer exists"), "{refused}");

@@ -11,10 +11,10 @@ use tokio_tungstenite::tungstenite::Error;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 use tokio_util::io::ReaderStream;
 
-/// Largest WebSocket message that is read; clients send some tens of kilobytes.
+/// Maximum WebSocket message size; clients send tens of kilobytes.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes as they come.
+/// Adapts a plain connection.
 pub(super) fn plain<T>(
     connection: T,
 ) -> (impl Stream<Item = io::Result<Bytes>> + Send + Unpin, impl Sink<Bytes, Error = io::Error> + Send)
@@ -30,7 +30,7 @@ where
     (ReaderStream::new(read), outgoing)
 }
 
-/// The content of binary messages; pings are answered on the way.
+/// Adapts a WebSocket, yielding the payloads of binary messages. Pings are handled automatically.
 pub(super) async fn web_socket<T>(
     connection: T,
 ) -> (impl Stream<Item = io::Result<Bytes>> + Send + Unpin, impl Sink<Bytes, Error = io::Error> + Send)

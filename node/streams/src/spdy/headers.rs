@@ -5,10 +5,10 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, 
 
 use super::ProtocolError;
 
-/// A block's size when it is unpacked; those of port forwarding have about 100 bytes.
+/// Maximum decompressed size of a block; those of port forwarding have about 100 bytes.
 const BLOCK_BYTES_MAX: usize = 16 << 10;
 
-/// Words of the dictionary that have their length before them.
+/// The length-prefixed words of the dictionary.
 const WORDS: &str = "options|head|post|put|delete|trace|accept|accept-charset|accept-encoding|accept-language|\
     accept-ranges|age|allow|authorization|cache-control|connection|content-base|content-encoding|content-language|\
     content-length|content-location|content-md5|content-range|content-type|date|etag|expect|expires|from|host|if-match|\
@@ -17,7 +17,7 @@ const WORDS: &str = "options|head|post|put|delete|trace|accept|accept-charset|ac
     user-agent|vary|via|warning|www-authenticate|method|get|status|200 OK|version|HTTP/1.1|url|public|set-cookie|\
     keep-alive|origin";
 
-/// The rest of it.
+/// The rest of the dictionary.
 const REST: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 \
     Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden404 Not \
     Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug Sept Oct Nov \
@@ -36,18 +36,18 @@ pub(super) fn dictionary() -> Vec<u8> {
     dictionary
 }
 
-/// Names and values of a stream, as they came.
+/// A stream's header names and values, as received.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Headers(Vec<(String, String)>);
 
 impl Headers {
-    /// The value of a name, whatever its case.
+    /// Looks up a header by its case-insensitive name.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
     }
 }
 
-/// Unpacks the peer's blocks, one after the other.
+/// Decompresses the peer's blocks, in order.
 pub(super) struct Inflater(Decompress);
 
 impl Inflater {
@@ -94,7 +94,7 @@ fn parse(block: &[u8]) -> Result<Headers, ProtocolError> {
     let mut rest = block;
     let count = number(&mut rest)?;
     let mut headers = Headers::default();
-    // Each takes at least eight bytes of a bounded block, whatever the count says.
+    // An untrusted count is safe: each header consumes at least eight bytes of a bounded block.
     for _ in 0..count {
         headers.0.push((text(&mut rest)?, text(&mut rest)?));
     }
@@ -116,7 +116,7 @@ fn text(rest: &mut &[u8]) -> Result<String, ProtocolError> {
     String::from_utf8(text.to_vec()).map_err(|_| ProtocolError::Headers("not UTF-8"))
 }
 
-/// Packs our blocks, one after the other.
+/// Compresses outgoing blocks, in order.
 pub(crate) struct Deflater(Compress);
 
 impl Deflater {
@@ -126,7 +126,7 @@ impl Deflater {
         Self(compress)
     }
 
-    /// A block without headers: all that an answer needs.
+    /// An empty block, which is all that a reply needs.
     pub(super) fn no_headers(&mut self) -> Vec<u8> {
         self.pack(&0_u32.to_be_bytes())
     }

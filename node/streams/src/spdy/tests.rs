@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::headers::dictionary;
 use super::*;
 
-/// A frame of a client that opens a stream, packed like all of its blocks by `deflater`.
+/// A client frame that opens a stream, with its headers compressed by the session's `deflater`.
 pub(crate) fn open(deflater: &mut Deflater, stream: u32, pairs: &[(&str, &str)]) -> Vec<u8> {
     let mut block = u32::try_from(pairs.len()).unwrap().to_be_bytes().to_vec();
     for text in pairs.iter().flat_map(|(name, value)| [name, value]) {
@@ -33,7 +33,7 @@ fn decode(decoder: &mut Decoder, bytes: &[u8]) -> Result<Vec<Frame>, ProtocolErr
 
 #[test]
 fn the_dictionary_is_the_one_that_zlib_streams_of_spdy_3_name() {
-    // RFC 1950 §2.3: a stream that needs a dictionary says which one by its checksum, after two bytes.
+    // RFC 1950 §2.3: a stream identifies its preset dictionary by a checksum after the first two bytes.
     let mut packed = Vec::with_capacity(64);
     let mut compress = Compress::new(Compression::fast(), true);
     compress.set_dictionary(&dictionary()).unwrap();
@@ -123,7 +123,7 @@ proptest! {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        // No frame is made of less than eight bytes.
+        // Every frame has at least eight bytes.
         let frames = decode(&mut Decoder::new(), &bytes).map_or(0, |frames| frames.len());
         prop_assert!(frames <= bytes.len() / 8);
     }
