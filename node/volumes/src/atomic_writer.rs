@@ -11,23 +11,23 @@ use crate::ownership;
 
 const DATA: &str = "..data";
 
-/// The way to the files that `folder` shows now. It leads nowhere until there were some.
+/// The path of the current files in `folder`. It does not exist before the first write.
 pub(crate) fn current(folder: &Path) -> PathBuf {
     folder.join(DATA)
 }
 
-/// Makes `folder` show exactly these files, which `group` may read whatever their modes say. Does nothing if it does
-/// already.
+/// Replaces the contents of `folder` with these files, which `group` may read regardless of their modes. Does nothing
+/// if they are unchanged.
 pub(crate) fn replace(folder: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
     make_folders(folder, Path::new(""))?;
     if shows(&current(folder), files) {
-        // The last try may have failed before it came to them.
+        // The previous attempt may have failed before creating the links.
         return link_names(folder, files);
     }
     let before = fs::read_link(folder.join(DATA)).ok();
     let name = format!("..{}", uuid::Uuid::new_v4().simple());
     if let Err(error) = write(folder, &name, files, group) {
-        // Every try would leave another on a disk that is full. The first error says more than a second.
+        // On a full disk, every attempt would leave a directory behind. The first error is the more useful one.
         let _ = fs::remove_dir_all(folder.join(&name));
         return Err(error);
     }
@@ -39,7 +39,7 @@ pub(crate) fn replace(folder: &Path, files: &Files, group: Option<u32>) -> io::R
     Ok(())
 }
 
-/// Writes the files into `name` in `folder`, and makes that the current one.
+/// Writes the files into the subdirectory `name` of `folder`, and makes it current.
 fn write(folder: &Path, name: &str, files: &Files, group: Option<u32>) -> io::Result<()> {
     for (path, file) in files {
         let path = Path::new(name).join(path);
@@ -47,7 +47,7 @@ fn write(folder: &Path, name: &str, files: &Files, group: Option<u32>) -> io::Re
         let path = folder.join(path);
         let mut target = File::options().write(true).create_new(true).mode(file.mode).open(&path)?;
         target.write_all(&file.content)?;
-        // Whatever this process takes away from the rights of new files.
+        // Override the umask.
         target.set_permissions(fs::Permissions::from_mode(file.mode))?;
         ownership::let_read(&path, file.mode, group)?;
     }
@@ -58,7 +58,7 @@ fn write(folder: &Path, name: &str, files: &Files, group: Option<u32>) -> io::Re
     fs::rename(&fresh, folder.join(DATA))
 }
 
-/// Makes what is missing of `folder` and of the `way` in it, for every user of a container to enter.
+/// Creates `folder` and the path `way` in it where missing, accessible to every user in a container.
 fn make_folders(folder: &Path, way: &Path) -> io::Result<()> {
     let missing: Vec<_> =
         way.ancestors().map(|way| folder.join(way)).take_while(|path| !path.exists()).collect();
@@ -86,13 +86,13 @@ fn first(path: &str) -> &str {
     path.split('/').next().unwrap_or(path)
 }
 
-/// Removes the names of what is gone.
+/// Removes the links of deleted files.
 fn unlink_others(folder: &Path, files: &Files) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_gone = !name.starts_with("..") && !files.keys().any(|path| first(path) == name);
-        // A real folder is the place of another mount.
+        // A real directory is another mount's mount point.
         if is_gone && !entry.file_type()?.is_dir() {
             fs::remove_file(entry.path())?;
         }
@@ -100,7 +100,7 @@ fn unlink_others(folder: &Path, files: &Files) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the names that containers use, where they are missing.
+/// Creates the missing top-level links that containers use.
 fn link_names(folder: &Path, files: &Files) -> io::Result<()> {
     for name in files.keys().map(|path| first(path)) {
         match symlink(Path::new(DATA).join(name), folder.join(name)) {

@@ -14,14 +14,14 @@ use kube::Api;
 
 use crate::{MountSupport, empty_dir, host_path};
 
-/// Annotation of the Node: where it makes volumes.
+/// The Node annotation that holds the directory in which it provisions volumes.
 pub const FOLDER: &str = "isopod.dev/volumes-folder";
-/// Annotation of a volume: the volumes ID of the Node that it was made for.
+/// The volume annotation that holds the volumes ID of the Node that it was provisioned for.
 const MADE_FOR: &str = "isopod.dev/node-uid";
-/// The label by which volumes name the node that has them.
+/// The label by which a volume names its node.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// Finds the folders behind claims. A cheap handle.
+/// Resolves claims to directories. A cheap handle.
 #[derive(Clone)]
 pub struct Claims {
     client: kube::Client,
@@ -30,19 +30,19 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// The claims of pods on the node `node`, which makes volumes below `root`.
+    /// Creates the resolver for the node `node`, which provisions volumes below `root`.
     pub fn new(client: kube::Client, node: &str, root: &Path) -> Self {
         let root = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
         Self { client, node: node.into(), root: root.into() }
     }
 
-    /// Where volumes are made.
+    /// The directory in which volumes are provisioned.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The folder behind the claim, ready to be mounted by a pod whose `fsGroup` is `group`. `Ok(Err(…))` if it
-    /// was found and must not be mounted.
+    /// Returns the claim's directory, ready to be mounted by a pod whose `fsGroup` is `group`. `Ok(Err(…))` if the
+    /// volume was found but must not be mounted.
     pub(crate) async fn folder(
         &self,
         wanted: &ClaimRef,
@@ -76,14 +76,14 @@ impl Claims {
         }
         self.check_not_lost(&volume).await?;
         let folder = self.place(&volume)?;
-        // As upstream, neither what is only read nor a folder of the machine becomes the group's.
+        // As upstream, `fsGroup` applies neither to read-only claims nor to `hostPath` volumes.
         if !read_only && volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_none()) {
             crate::ownership::give(&folder, group).map_err(|error| error.to_string())?;
         }
         Ok(Ok(folder))
     }
 
-    /// Refuses a volume whose folder is missing on a node that has joined again since: an empty one would hide the loss.
+    /// Rejects a volume whose directory is missing after the node has rejoined: an empty one would hide the data loss.
     async fn check_not_lost(&self, volume: &PersistentVolume) -> Result<(), String> {
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         let made_for = volume.metadata.annotations.as_ref().and_then(|all| all.get(MADE_FOR));
@@ -103,7 +103,7 @@ impl Claims {
         ))
     }
 
-    /// The volume's folder on this machine.
+    /// The volume's directory on this machine.
     fn place(&self, volume: &PersistentVolume) -> Result<PathBuf, String> {
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         let spec = volume.spec.as_ref();
@@ -128,7 +128,7 @@ impl Claims {
         Ok(path)
     }
 
-    /// Removes the folder that was made for the volume `name`; there may be none. Blocks on the disk.
+    /// Removes the directory provisioned for the volume `name`, if it exists. Blocks on the disk.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         let mut parts = Path::new(name).components();
         let (Some(Component::Normal(_)), None) = (parts.next(), parts.next()) else {
@@ -138,7 +138,7 @@ impl Claims {
     }
 }
 
-/// Makes a folder in which every user of a container may write, unless it is there.
+/// Creates a world-writable directory, unless it exists.
 fn make_open(folder: &Path) -> io::Result<()> {
     if folder.exists() {
         return Ok(());
@@ -147,7 +147,7 @@ fn make_open(folder: &Path) -> io::Result<()> {
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(empty_dir::OPEN))
 }
 
-/// False when the volume names other hosts than this one.
+/// False if the volume is restricted to other hosts.
 fn is_here(volume: &PersistentVolume, node: &str) -> bool {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
     affinity.is_none_or(|required| {
@@ -158,8 +158,8 @@ fn is_here(volume: &PersistentVolume, node: &str) -> bool {
     })
 }
 
-/// Mount options are not applied, so those that restrict are refused unless they hold anyway. A component can use neither
-/// programs nor devices.
+/// Mount options are not applied, so restrictive ones are rejected unless they already hold. A component cannot execute
+/// programs or use devices.
 fn check_mount_options(
     volume: &PersistentVolume,
     read_only: bool,
@@ -186,7 +186,7 @@ mod tests {
 
     fn claims(root: &Path) -> Claims {
         rustls::crypto::ring::default_provider().install_default().ok();
-        // Nothing here asks the API.
+        // These tests never call the API.
         let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         Claims::new(kube::Client::try_from(config).unwrap(), "n1", root)
     }

@@ -16,27 +16,26 @@ use crate::sources::{ROOT_CA, Sources};
 /// By path in the volume.
 pub(crate) type Files = BTreeMap<String, FileContent>;
 
-/// A file.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FileContent {
     pub content: Vec<u8>,
     pub mode: u32,
 }
 
-/// Files are readable by all unless the pod says otherwise.
+/// Files are world-readable unless the pod specifies a mode.
 const DEFAULT_MODE: i32 = 0o644;
-/// A token is replaced at least so often, however long it would live.
+/// A token is renewed at least this often, regardless of its lifetime.
 const RENEW_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Bytes of all files of a volume. One key may be named again and again, and each is a copy.
+/// Maximum total size of a volume's files. A key may be projected any number of times, and each is a copy.
 const BYTES_MAX: usize = 32 << 20;
-/// What a file counts beside its name and content.
+/// The overhead counted per file, in addition to its name and content.
 const FILE_BYTES: usize = 256;
 
 /// Files of a volume, or of one of its sources.
 struct Part<'a> {
     files: Files,
-    /// Of all parts.
+    /// The total size of all parts.
     bytes: &'a AtomicUsize,
 }
 
@@ -56,7 +55,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// What an object gives to a volume.
+/// A ConfigMap or Secret to project into a volume.
 #[derive(Clone)]
 struct Source<'a> {
     reference: Reference,
@@ -65,7 +64,7 @@ struct Source<'a> {
     mode: i32,
 }
 
-/// Everything in the volume, fetched now.
+/// Fetches and computes all files of the volume.
 pub(crate) async fn files(volume: &Volume, inputs: &Inputs<'_>, sources: &Sources) -> Result<Files, String> {
     let bytes = &AtomicUsize::new(0);
     let mut files = Part::new(bytes);
@@ -104,7 +103,7 @@ pub(crate) async fn files(volume: &Volume, inputs: &Inputs<'_>, sources: &Source
     Ok(files.files)
 }
 
-/// After how long the first token in the volume should be replaced: when four fifths of its life are over, or a day.
+/// The time until the volume's earliest token renewal: 80% of the token's lifetime, or at most a day.
 pub(crate) fn renew_after(volume: &Volume) -> Option<Duration> {
     let sources = volume.projected.iter().flat_map(|projected| &projected.sources).flatten();
     let tokens = sources.filter_map(|source| source.service_account_token.as_ref());
@@ -191,7 +190,7 @@ fn place(data: BTreeMap<String, Vec<u8>>, source: &Source<'_>, files: &mut Part<
     let Some(items) = source.items.filter(|items| !items.is_empty()) else {
         return data.into_iter().try_for_each(|(key, content)| files.add(&key, content, source.mode));
     };
-    // In the kubelet's words.
+    // The kubelet's messages.
     let lacks = match source.reference {
         Reference::ConfigMap(_) => "configmap references non-existent config key",
         Reference::Secret(_) => "references non-existent secret key",
@@ -234,7 +233,7 @@ fn downward_field(field: &ObjectFieldSelector, inputs: &Inputs<'_>) -> Result<St
     Ok(lines.collect::<Vec<_>>().join("\n"))
 }
 
-/// A path that stays in the volume, without the `.` that it may have.
+/// Checks that a path stays inside the volume, and removes `.` components.
 fn inside(path: &str) -> Result<String, String> {
     let clean: PathBuf = Path::new(path).components().filter(|part| *part != Component::CurDir).collect();
     let stays = clean.components().all(|part| matches!(part, Component::Normal(_)));
@@ -245,7 +244,7 @@ fn inside(path: &str) -> Result<String, String> {
     Ok(clean)
 }
 
-/// What the pod calls the kind of this volume.
+/// The name of this volume's type in the pod spec.
 fn kind_of(volume: &Volume) -> String {
     let value = serde_json::to_value(volume).unwrap_or_default();
     let mut fields = value.as_object().into_iter().flat_map(|object| object.keys());

@@ -14,15 +14,15 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::ownership;
 
-/// Any user of a container may write there.
+/// World-writable, for any user in a container.
 pub(crate) const OPEN: u32 = 0o777;
-/// About what the kernel takes for a file in memory, also for an empty one. The size of a volume does not count that.
+/// Approximate kernel memory per tmpfs file, even an empty one. The volume's size limit does not cover it.
 const BYTES_OF_A_FILE: u64 = 1024;
-/// So many files fit into the smallest volume in memory.
+/// Minimum inode limit of a memory-backed volume.
 const FILES_MIN: u64 = 1024;
 
-/// Makes the folder, unless it is there. `group` may write in it whatever else is said. In memory it holds no more
-/// than the pod's `memory_limit`.
+/// Creates the directory if it is missing, always writable by `group`. A memory-backed volume is also limited to the
+/// pod's `memory_limit`.
 pub(crate) fn make(
     folder: &Path,
     source: &EmptyDirVolumeSource,
@@ -47,17 +47,18 @@ fn is_in_memory(source: &EmptyDirVolumeSource) -> bool {
     source.medium.as_deref() == Some("Memory")
 }
 
-/// A file beside the folder that says that it was in memory. No volume has a dot in its name.
+/// The path of a marker file next to the directory, which records that it was a tmpfs. Volume names cannot contain
+/// dots.
 fn mark(folder: &Path) -> PathBuf {
     folder.with_extension("memory")
 }
 
-/// Whether only the place is left at which a volume in memory was mounted.
+/// Whether a memory-backed volume has been unmounted, leaving only its mount point.
 pub(crate) fn is_lost(folder: &Path, source: &EmptyDirVolumeSource) -> bool {
     is_in_memory(source) && mark(folder).exists() && is_mount(folder).is_ok_and(|is_mount| !is_mount)
 }
 
-/// False where this process may not mount anything: then the volume lies on the disk.
+/// Mounts a tmpfs. Returns false if this process may not mount, in which case the volume is stored on disk.
 fn mount_memory(folder: &Path, limit: Option<u64>) -> io::Result<bool> {
     let size = limit.map_or_else(CString::default, |bytes| {
         let files = (bytes / BYTES_OF_A_FILE).max(FILES_MIN);
@@ -73,13 +74,13 @@ fn mount_memory(folder: &Path, limit: Option<u64>) -> io::Result<bool> {
     }
 }
 
-/// Whether something of its own is mounted there.
+/// Whether a different file system is mounted on the directory.
 pub(crate) fn is_mount(folder: &Path) -> io::Result<bool> {
     let above = folder.parent().unwrap_or(folder);
     Ok(fs::metadata(folder)?.dev() != fs::metadata(above)?.dev())
 }
 
-/// What the volumes in memory hold of a pod whose folders are in `pod`.
+/// The bytes used by the memory-backed volumes in the pod directory `pod`.
 pub(crate) fn bytes_in_memory(pod: &Path) -> u64 {
     let folders = fs::read_dir(pod).into_iter().flatten().flatten().map(|volume| volume.path());
     let marked = folders.filter(|folder| folder.is_dir() && mark(folder).exists());
@@ -87,7 +88,7 @@ pub(crate) fn bytes_in_memory(pod: &Path) -> u64 {
     mounts.filter_map(|folder| Storage::read(&folder)).map(|storage| storage.used_bytes()).sum()
 }
 
-/// Deletes all volumes of a pod, whose folders are in `pod`.
+/// Deletes the pod directory `pod` with all its volumes.
 pub(crate) fn remove_all(pod: &Path) -> io::Result<()> {
     let volumes = match fs::read_dir(pod) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -102,7 +103,7 @@ pub(crate) fn remove_all(pod: &Path) -> io::Result<()> {
     dirs::remove(pod)
 }
 
-/// What it may hold, in bytes; `None` without a limit.
+/// The size limit in bytes, if there is one.
 pub(crate) fn limit(source: &EmptyDirVolumeSource) -> Option<u64> {
     let amount = Amount::try_from(source.size_limit.as_ref()?).ok()?;
     u64::try_from(amount.value()).ok().filter(|bytes| *bytes > 0)

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::HostPathVolumeSource;
 
 use crate::MountSupport;
 
-/// The path, if there is what the pod says there is. What may be made is made.
+/// Checks the path against the declared type, creating it if the type allows.
 pub(crate) fn ready(source: &HostPathVolumeSource, takes: MountSupport) -> Result<PathBuf, String> {
     let path = PathBuf::from(&source.path);
     let kind = source.type_.as_deref().unwrap_or_default();
@@ -22,7 +22,7 @@ pub(crate) fn ready(source: &HostPathVolumeSource, takes: MountSupport) -> Resul
     }
     let made = match kind {
         "DirectoryOrCreate" => create_durably(&path),
-        // Kubernetes checks nothing then, and its runtimes make a folder.
+        // Kubernetes checks nothing for the empty type, and its runtimes create a directory.
         "" if !path.exists() => create_durably(&path),
         "FileOrCreate" => match fs::File::options().write(true).create_new(true).open(&path) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),

@@ -13,7 +13,8 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use crate::{VolumeError, Volumes};
 
 impl Volumes {
-    /// Pulls the images that are volumes of this container, which may take long. A pod keeps what it has once.
+    /// Pulls the container's image volumes, which may take a long time. A volume that the pod already has is not pulled
+    /// again.
     pub async fn pull(&self, pod: &Pod, container: &Container) -> Result<(), VolumeError> {
         let folder = self.folder(pod.metadata.uid.as_deref().unwrap_or_default());
         let is_mounted =
@@ -35,7 +36,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// The folders of images that volumes of pods lead to. Blocks on the disk.
+    /// The image directories that pods' volumes link to. Blocks on the disk.
     pub fn images_in_use(&self) -> HashSet<PathBuf> {
         let inside =
             |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -53,13 +54,13 @@ fn lead(link: &Path, tree: &Path) -> io::Result<()> {
         _ => {}
     }
     match symlink(tree, link) {
-        // Another container of the pod was as quick.
+        // Another container of the pod created the link concurrently.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => other,
     }
 }
 
-/// Where the files are.
+/// Resolves the link to the image's directory.
 pub(crate) fn folder(link: &Path) -> Result<PathBuf, String> {
     fs::canonicalize(link).map_err(|error| format!("its image is not on this node: {error}"))
 }

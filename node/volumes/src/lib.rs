@@ -57,7 +57,7 @@ pub use self::termination_message::MessageFile;
 use self::usage::SizeLimits;
 pub use self::usage::{DirectoryUsage, LimitExceeded};
 
-/// In the folder of a pod; no volume can have this name.
+/// A subdirectory of the pod's directory. No volume can have this name.
 const COPIES: &str = "..copies";
 
 /// The volumes of this node's pods. A cheap handle.
@@ -66,15 +66,15 @@ pub struct Volumes {
     root: Arc<PathBuf>,
     sources: Arc<Sources>,
     host: Arc<Host>,
-    /// Those that outlive pods.
+    /// Persistent volumes.
     claims: Claims,
-    /// Those that are images.
+    /// Image volumes.
     images: Images,
-    /// Those made of objects.
+    /// Projected volumes.
     table: Table,
-    /// Those with a limit.
+    /// Volumes with a size limit.
     limited: SizeLimits,
-    /// Those that containers have, besides the ones made of objects.
+    /// Mounted volumes other than projected ones.
     mounted: Mounted,
     operations: Operations,
     read_only: ReadOnly,
@@ -84,24 +84,25 @@ pub struct Volumes {
 /// Why a volume is not ready.
 #[derive(Debug, Error)]
 pub enum VolumeError {
-    /// What it is made of is not there, or cannot be used.
+    /// The volume's source is missing or unusable.
     #[error("MountVolume.SetUp failed for volume \"{volume}\" : {reason}")]
     SetUp {
-        /// Its name.
+        /// The volume's name.
         volume: String,
-        /// What is the matter.
+        /// The cause.
         reason: String,
     },
-    /// The container mounts a volume that the pod does not have.
+    /// The container mounts a volume that the pod does not declare.
     #[error("volume \"{volume}\" is mounted by a container, but not declared by the pod")]
     Undeclared {
-        /// Its name.
+        /// The volume's name.
         volume: String,
     },
 }
 
 impl Volumes {
-    /// Volumes below `root`, which is made when first needed, on the machine `host`, and those of `claims` and `images`.
+    /// Manages volumes below `root`, which is created on first use, and those of `claims` and `images`. `host`
+    /// describes this machine.
     pub fn new(root: PathBuf, sources: Sources, claims: Claims, images: Images, host: Host) -> Self {
         let (table, limited, mounted, operations) = Default::default();
         let (root, sources, host) = (Arc::new(root), Arc::new(sources), Arc::new(host));
@@ -121,17 +122,17 @@ impl Volumes {
         }
     }
 
-    /// Lets guests do without a first token while `cache` says that no member is reachable.
+    /// Lets guests run without an initial token while `cache` reports that no member is reachable.
     pub fn with_cache(self, cache: Cache) -> Self {
         Self { cache, ..self }
     }
 
-    /// Has `registry` tell what is done for volumes.
+    /// Registers the metrics of volume operations.
     pub fn register(&self, registry: &mut Registry) {
         self.operations.register(registry);
     }
 
-    /// The volumes that there are now, and how full those of claims are.
+    /// The current volume counts, and the usage of claims.
     pub async fn measured(&self) -> VolumeStats {
         let mut totals = Totals::new();
         self.table.count(&mut totals);
@@ -139,33 +140,33 @@ impl Volumes {
         VolumeStats { totals, claims: self.mounted.claims().await }
     }
 
-    /// Where the volumes of a pod are.
+    /// The directory of a pod's volumes.
     pub fn folder(&self, uid: &str) -> PathBuf {
         self.root.join(uid)
     }
 
-    /// The task that keeps volumes made of objects up to date. What it cannot do it tells as events.
+    /// Creates the task that keeps projected volumes up to date. It reports failures as events.
     pub fn refresher(&self, client: kube::Client, events: Events) -> Refresher {
         Refresher::new(self.clone(), client, events)
     }
 
-    /// Minds the limits of the pod's volumes from now on, until it is removed.
+    /// Enforces the size limits of the pod's volumes until the pod is removed.
     pub fn mind_limits(&self, pod: &Pod) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         self.limited.add(pod, &self.root.join(uid));
     }
 
-    /// Waits until volumes have outgrown their limits.
+    /// Waits until volumes exceed their size limits.
     pub async fn outgrown(&self) -> Vec<LimitExceeded> {
         self.limited.outgrown().await
     }
 
-    /// The pod is as given now: what its volumes tell of it is brought up to date.
+    /// Updates the pod's downward API data after the pod has changed.
     pub fn pod_changed(&self, pod: &Arc<Pod>) {
         self.table.pod_changed(pod);
     }
 
-    /// Makes ready what the container mounts; `variables` are its environment.
+    /// Prepares the container's mounts. `variables` is its environment.
     pub async fn mounts(
         &self,
         inputs: &Inputs<'_>,
@@ -189,14 +190,14 @@ impl Volumes {
         }
         mount_points::make_nested(&mounts, takes);
         let mut mounts: Vec<_> = mounts.into_iter().map(|(mount, _)| mount).collect();
-        // Of two folders of which one lies in the other, the inner one must come last.
+        // A nested mount must come after its parent.
         mounts.sort_by(|one, other| one.guest_path.cmp(&other.guest_path));
-        // Single files with one parent share a folder.
+        // Single files with the same parent share a directory.
         mounts.dedup_by(|one, other| one.guest_path == other.guest_path && one.host_path == other.host_path);
         Ok(mounts)
     }
 
-    /// Notes what a container has that an earlier life of this node started.
+    /// Adopts the volumes of a container started by a previous run of the node.
     pub async fn take_up(&self, pod: &Pod, container: &Container, address: IpAddr) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         for mount in container.volume_mounts.iter().flatten() {
@@ -209,7 +210,7 @@ impl Volumes {
                     ProjectedVolume::new(self.folder(uid).join(&volume.name), volume, pod, address),
                 );
             }
-            // One that cannot be found any more is there all the same, and only not looked at.
+            // A claim that cannot be resolved stays mounted; it is only not measured.
             if let Some(claim) = volume_refs::wanted(pod, volume)
                 && let Ok(Ok(folder)) = self.claims.folder(&claim, None, MountSupport::Folders).await
             {
@@ -218,7 +219,7 @@ impl Volumes {
         }
     }
 
-    /// Whether a volume in memory that the pod had has lost its files, as it does when the machine starts again.
+    /// Whether one of the pod's memory-backed volumes has lost its files, as happens on reboot.
     pub fn has_lost_files(&self, pod: &Pod) -> bool {
         let folder = self.folder(pod.metadata.uid.as_deref().unwrap_or_default());
         let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
@@ -230,7 +231,7 @@ impl Volumes {
         })
     }
 
-    /// What the pod's volumes in memory hold. Blocks on the disk.
+    /// The bytes used by the pod's memory-backed volumes. Blocks on the disk.
     pub fn bytes_in_memory(&self, uid: &str) -> u64 {
         empty_dir::bytes_in_memory(&self.folder(uid))
     }
@@ -252,7 +253,7 @@ impl Volumes {
         empty_dir::remove_all(&self.folder(uid))
     }
 
-    /// The uids of pods other than these that have a folder. Blocks on the disk.
+    /// The UIDs of pods that are not in `known` and have a directory. Blocks on the disk.
     pub fn unknown_pods(&self, known: &HashSet<String>) -> io::Result<Vec<String>> {
         let names = isopod_node_pod::dirs::names(&self.root)?.into_iter();
         Ok(names.filter(|name| name != bind_mount::FOLDER && !known.contains(name)).collect())
@@ -277,7 +278,8 @@ impl Volumes {
         } else if let Some(host_path) = &volume.host_path {
             (host_path::ready(host_path, takes)?, true)
         } else if let Some(claim) = volume_refs::wanted(inputs.pod, volume) {
-            // What the pod has had stays its own, as a mount would: also while the API is away.
+            // A claim that was resolved before stays available to the pod, like a real mount, even while the API is
+            // unreachable.
             let had = || self.mounted.folder_of_claim(uid, &volume.name).filter(|folder| folder.is_dir());
             let found = self.claims.folder(&claim, group, takes).await;
             let folder = found.unwrap_or_else(|error| had().ok_or(error))?;
@@ -293,14 +295,15 @@ impl Volumes {
                 made.ready();
                 return Ok(self.filled_late(folder, made, mount));
             }
-            // A part is of a copy that nothing brings up to date: that would delete the files which the container holds.
+            // A subpath uses a copy that is never refreshed, since a refresh would delete the files that the container
+            // holds.
             let copy = part.as_ref().map(|_| self.copy_folder(uid, inputs.container, mount));
             let fresh = match &copy {
                 Some(copy) => new(copy).make(&self.sources, &self.host).await,
                 None => made.make(&self.sources, &self.host).await,
             };
             match fresh {
-                // It keeps its last files. The refresher tries again, and tells what is the matter.
+                // Keep the previous files. The refresher retries and reports the error.
                 Err(_) if atomic_writer::current(copy.as_ref().unwrap_or(&folder)).exists() => {
                     self.table.take_up(uid, new(&folder));
                 }
@@ -322,7 +325,7 @@ impl Volumes {
         };
         let host_path = held.as_ref().map_or(folder, PinnedPath::path);
         let way = match (access, takes) {
-            // The daemon takes names, and makes mounts of its own.
+            // Not for Docker: the daemon needs real paths, and creates its own mounts.
             (Access::ReadOnly, MountSupport::Folders) => self.read_only.way_to(&host_path),
             _ => None,
         };
@@ -330,13 +333,13 @@ impl Volumes {
         Ok(Mount { host_path, guest_path: mount_points::guest_path(mount), access, held, filling: None })
     }
 
-    /// Where the copy of a volume lies that is for one mount of one container alone.
+    /// The directory of a volume's private copy for one mount of one container.
     fn copy_folder(&self, uid: &str, container: &Container, mount: &VolumeMount) -> PathBuf {
         let place = container.volume_mounts.iter().flatten().take_while(|other| *other != mount).count();
         self.folder(uid).join(COPIES).join(format!("{}.{place}", container.name))
     }
 
-    /// A volume that is made when a guest first looks for its folders.
+    /// A mount whose volume is filled lazily, when a guest first lists its preopened directories.
     fn filled_late(&self, folder: PathBuf, made: Arc<ProjectedVolume>, mount: &VolumeMount) -> Mount {
         let (sources, host, table) = (self.sources.clone(), self.host.clone(), self.table.clone());
         let cache = self.cache.clone();
@@ -345,12 +348,12 @@ impl Volumes {
             let (made, sources, host, table) = (made.clone(), sources.clone(), host.clone(), table.clone());
             Box::pin(async move {
                 let Err(reason) = made.make(&sources, &host).await else { return Ok(()) };
-                // Failing would also keep the guest from its other volumes for the whole outage.
+                // Failing would also block the guest's access to its other volumes for the whole outage.
                 let is_usable = made.has_files() || (cache.is_offline() && made.create_empty().is_ok());
                 if !is_usable {
                     return Err(VolumeError::SetUp { volume: made.name().to_owned(), reason }.to_string());
                 }
-                // As any other, it keeps its last files, and the refresher tries again.
+                // Like any projected volume, it keeps its previous files, and the refresher retries.
                 table.make_due(made);
                 Ok(())
             })
@@ -362,7 +365,8 @@ impl Volumes {
     }
 }
 
-/// Opens a part of the volume in `folder`. What a volume made of objects lacks is an empty folder, as upstream.
+/// Opens a subpath of the volume in `folder`. As upstream, a path missing from a projected volume becomes an empty
+/// directory.
 fn hold_part(
     volume: &Volume,
     folder: &Path,
@@ -371,7 +375,7 @@ fn hold_part(
     takes: MountSupport,
 ) -> Result<PinnedPath, String> {
     match sub_path::part(folder, part, missing, takes) {
-        // Among the files, so that it goes with them and never hides a key that comes later.
+        // Create it among the current files, so that it is removed with them and never hides a key added later.
         Err(_) if Plugin::of(volume).is_in_table() => {
             sub_path::part(&atomic_writer::current(folder), part, Missing::Made, takes)
         }
@@ -379,7 +383,7 @@ fn hold_part(
     }
 }
 
-/// Whether this is the volume with a token that pods are given without asking.
+/// Whether this is the automatically mounted service account token volume.
 fn is_automatic(volume: &Volume) -> bool {
     volume.projected.is_some() && volume.name.starts_with("kube-api-access-")
 }
@@ -397,7 +401,7 @@ pub fn check_sub_paths(container: &Container, variables: &BTreeMap<String, Strin
     Ok(())
 }
 
-/// The part of the volume that is mounted, if it is not the whole.
+/// The expanded subpath of a mount; `None` if it mounts the whole volume.
 fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<Option<String>, String> {
     if let Some(path) = mount.sub_path.as_deref().filter(|path| !path.is_empty()) {
         return Ok(Some(path.to_owned()));
@@ -405,7 +409,7 @@ fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result
     let Some(expression) = mount.sub_path_expr.as_deref().filter(|path| !path.is_empty()) else {
         return Ok(None);
     };
-    // An empty one counts as missing, as upstream: the path would be that of all whom it is meant to tell apart.
+    // As upstream, an empty variable counts as missing, or pods that it should separate would share a path.
     let is_missing = Cell::new(false);
     let path = env::expand(expression, &mut env::SizeBudget::of_path(), |name| {
         let value = variables.get(name).filter(|value| !value.is_empty());

@@ -15,7 +15,7 @@ use prometheus_client::registry::Registry;
 
 use crate::{ClaimUsage, Plugin, VolumeStats};
 
-/// Counts what is done for volumes. A clone counts into the same.
+/// Metrics of volume operations. Clones share the same counters.
 #[derive(Clone)]
 pub(crate) struct Operations {
     durations: Family<CompletedOperation, Histogram, fn() -> Histogram>,
@@ -52,7 +52,7 @@ impl Operations {
         registry.register("storage_operation_errors", failed, self.failed.clone());
     }
 
-    /// A container got its volume, or did not.
+    /// Records a successful or failed mount.
     pub(crate) fn mounted(&self, plugin: Plugin, took: Duration, well: bool) {
         let operation = Operation { operation_name: "volume_mount", volume_plugin: plugin.name() };
         if !well {
@@ -63,7 +63,7 @@ impl Operations {
     }
 }
 
-/// The volumes that the node has now.
+/// Exports the node's current volume statistics.
 pub struct VolumeCollector(pub VolumeStats);
 
 impl Collector for VolumeCollector {

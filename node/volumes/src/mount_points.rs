@@ -9,7 +9,7 @@ use crate::MountSupport;
 use crate::mounted::Plugin;
 use crate::sub_path::{self, Missing};
 
-/// The `mountPath` in one spelling: absolute, without `.`, `..` and needless slashes.
+/// The normalized `mountPath`: absolute, without `.`, `..` or redundant slashes.
 pub(crate) fn of(mount: &VolumeMount) -> PathBuf {
     let mut place = PathBuf::from("/");
     for part in Path::new(&mount.mount_path).components() {
@@ -22,12 +22,13 @@ pub(crate) fn of(mount: &VolumeMount) -> PathBuf {
     place
 }
 
-/// The same as text.
+/// The normalized `mountPath` as a string.
 pub(crate) fn guest_path(mount: &VolumeMount) -> String {
     of(mount).to_string_lossy().into_owned()
 }
 
-/// Makes an empty folder for each mount in the one around it. Touches the disk only if there is such a pair.
+/// Creates an empty mount point for each nested mount in its parent mount. Touches the disk only if there are nested
+/// mounts.
 pub(crate) fn make_nested(mounts: &[(Mount, Plugin)], takes: MountSupport) {
     for (inner, _) in mounts {
         let around = mounts.iter().filter_map(|(outer, plugin)| {
@@ -36,12 +37,12 @@ pub(crate) fn make_nested(mounts: &[(Mount, Plugin)], takes: MountSupport) {
         });
         let Some((outer, plugin, way)) = around.min_by_key(|(.., way)| way.len()) else { continue };
         let is_wanted = match takes {
-            // So that a guest which lists the outer one finds it.
+            // So that a guest sees it when listing the parent.
             MountSupport::Folders => outer.access == Access::ReadWrite,
-            // The daemon makes it where it may write.
+            // The daemon creates it itself in writable volumes.
             MountSupport::Files => plugin.is_in_table() && inner.host_path.is_dir(),
         };
-        // A guest does without, and the daemon tells what it lacks.
+        // Not fatal: a guest works without it, and the daemon reports a missing mount point.
         if is_wanted
             && let Err(error) = sub_path::part(&outer.host_path, way, Missing::Made, MountSupport::Files)
         {

@@ -11,10 +11,10 @@ use isopod_node_pod::machine::Storage;
 use isopod_node_pod::volume_refs::ClaimRef;
 use k8s_openapi::api::core::v1::Volume;
 
-/// A file system that does not answer is waited for this long.
+/// Timeout for an unresponsive file system.
 const STATFS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What makes a volume, in the kubelet's division.
+/// The type of a volume, by the kubelet's plugins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Plugin {
     ConfigMap,
@@ -22,9 +22,9 @@ pub(crate) enum Plugin {
     EmptyDir,
     HostPath,
     Image,
-    /// Also all claims: their volumes are folders of this machine.
+    /// Includes all claims, whose volumes are local directories.
     Local,
-    /// None that this node has: the volume will never be ready.
+    /// An unsupported type: the volume will never be ready.
     Other,
     Projected,
     Secret,
@@ -62,21 +62,21 @@ impl Plugin {
         }
     }
 
-    /// Whether the table of volumes made of objects has it.
+    /// Whether the table of projected volumes tracks this type.
     pub(crate) fn is_in_table(self) -> bool {
         matches!(self, Self::ConfigMap | Self::DownwardApi | Self::Other | Self::Projected | Self::Secret)
     }
 }
 
-/// How many volumes there are of each kind.
+/// Volume counts by type.
 pub(crate) type Totals = BTreeMap<Plugin, Total>;
 
-/// Volumes of one kind.
+/// The counts for one type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Total {
-    /// Containers want them.
+    /// Volumes that containers have requested.
     pub(crate) wanted: u32,
-    /// And have them.
+    /// Volumes that are mounted.
     pub(crate) ready: u32,
 }
 
@@ -87,14 +87,14 @@ impl Total {
     }
 }
 
-/// The volumes of this node at a time.
+/// A snapshot of this node's volume statistics.
 pub struct VolumeStats {
     pub(crate) totals: Totals,
-    /// Empty if a file system does not answer.
+    /// Empty if a file system does not respond.
     pub(crate) claims: Vec<ClaimUsage>,
 }
 
-/// How full the volume of a claim is: the file system that it lies in.
+/// The usage of the file system that holds a claim's volume.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ClaimUsage {
     pub(crate) namespace: String,
@@ -102,15 +102,15 @@ pub(crate) struct ClaimUsage {
     pub(crate) storage: Storage,
 }
 
-/// The volumes of pods that have others than such made of objects. A cheap handle.
+/// Tracks pods' volumes other than projected ones. A cheap handle.
 #[derive(Clone, Default)]
 pub(crate) struct Mounted {
     pods: Arc<Mutex<HashMap<String, ByName>>>,
-    /// Held while file systems are asked, so that one that does not answer takes one thread.
+    /// Held while file systems are queried, so that an unresponsive one blocks only one thread.
     asking: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The volumes of a pod by their names in it.
+/// A pod's volumes, by name.
 type ByName = HashMap<String, Entry>;
 
 struct Entry {
@@ -129,7 +129,7 @@ struct Claim {
 }
 
 impl Mounted {
-    /// A container wants the volume.
+    /// Records that a container has requested the volume.
     pub(crate) fn want(&self, uid: &str, volume: &str, plugin: Plugin) {
         if !plugin.is_in_table() {
             let mut pods = self.lock();
@@ -138,12 +138,12 @@ impl Mounted {
         }
     }
 
-    /// A container has the volume.
+    /// Records that the volume is mounted.
     pub(crate) fn ready(&self, uid: &str, volume: &str) {
         self.change(uid, volume, |entry| entry.is_ready = true);
     }
 
-    /// The volume is that of a claim, and lies in `folder`.
+    /// Records that the volume belongs to a claim, and is stored in `folder`.
     pub(crate) fn is_of_claim(&self, uid: &str, volume: &str, claim: &ClaimRef, folder: PathBuf) {
         let name = (claim.namespace.clone(), claim.name.clone());
         self.change(uid, volume, |entry| {
@@ -151,7 +151,7 @@ impl Mounted {
         });
     }
 
-    /// Where the volume of a claim was found before.
+    /// The directory that a claim's volume was last resolved to.
     pub(crate) fn folder_of_claim(&self, uid: &str, volume: &str) -> Option<PathBuf> {
         Some(self.lock().get(uid)?.get(volume)?.claim.as_ref()?.folder.clone())
     }
@@ -174,7 +174,7 @@ impl Mounted {
         }
     }
 
-    /// How full each claim's volume is. Empty if a file system does not answer.
+    /// The usage of each claim's volume. Empty if a file system does not respond.
     pub(crate) async fn claims(&self) -> Vec<ClaimUsage> {
         let used = async {
             let turn = self.asking.clone().lock_owned().await;
@@ -194,7 +194,7 @@ impl Mounted {
         })
     }
 
-    /// Of each claim once, however many pods have it.
+    /// The directory of each claim, once, however many pods use it.
     fn folders(&self) -> BTreeMap<ClaimName, PathBuf> {
         let pods = self.lock();
         let claims = pods.values().flat_map(HashMap::values).filter_map(|entry| entry.claim.as_ref());

@@ -8,17 +8,17 @@ use std::path::Path;
 use isopod_node_pod::state::spec;
 use k8s_openapi::api::core::v1::Pod;
 
-/// The group may read, write and enter, and owns what is made inside.
+/// Read, write and search permission for the group, plus setgid so that it owns new files.
 const FOR_GROUP: u32 = 0o2770;
 
-/// The group of the pod's volumes, if it wants one.
+/// The pod's `fsGroup`, if it has one.
 pub(crate) fn group(pod: &Pod) -> Option<u32> {
     let group = spec(pod).security_context.as_ref()?.fs_group?;
     u32::try_from(group).ok()
 }
 
-/// Gives a folder to the group, with all that is made inside from now on. Does nothing where it has it already, nor
-/// without root: a WebAssembly container has no groups.
+/// Makes the group own a directory and everything created in it later. Does nothing if it already does, or without
+/// root: a WebAssembly container has no groups.
 pub(crate) fn give(folder: &Path, group: Option<u32>) -> io::Result<()> {
     let Some(group) = group.filter(|_| rustix::process::geteuid().is_root()) else { return Ok(()) };
     let data = fs::metadata(folder)?;
@@ -26,11 +26,11 @@ pub(crate) fn give(folder: &Path, group: Option<u32>) -> io::Result<()> {
         return Ok(());
     }
     lchown(folder, None, Some(group))?;
-    // After the change of the group, which takes such rights away.
+    // After the chown, which may clear the setgid bit.
     fs::set_permissions(folder, fs::Permissions::from_mode(data.mode() | FOR_GROUP))
 }
 
-/// Lets the group read a file that the node made.
+/// Lets the group read a file that the node created.
 pub(crate) fn let_read(file: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
     let Some(group) = group.filter(|_| rustix::process::geteuid().is_root()) else { return Ok(()) };
     lchown(file, None, Some(group))?;

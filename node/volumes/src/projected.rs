@@ -28,26 +28,26 @@ pub(crate) struct ProjectedVolume {
     /// The volume's name in its pod.
     name: String,
     pod: Mutex<PodSnapshot>,
-    /// What it is made of.
+    /// The objects that it is built from.
     objects: Box<[Object]>,
     address: IpAddr,
     plugin: Plugin,
-    /// Whether a container has it.
+    /// Whether a container has mounted it.
     is_ready: AtomicBool,
-    /// Whether anybody has wanted to see it.
+    /// Whether its content was ever requested.
     is_wanted: AtomicBool,
-    /// When a token in it should be replaced, by both clocks. Its end is told by the wall clock, which may be set back;
-    /// the other stands still while the machine sleeps.
+    /// When to renew its token, by both clocks. Expiry is measured by the wall clock, which may be set back; the
+    /// monotonic clock stops while the machine is suspended.
     renew_at: Mutex<Option<(Instant, Timestamp)>>,
-    /// Whether the volume is gone. Held while its files are fetched, written or removed, so that what is written
-    /// last was also fetched last, and nothing is written after the removal.
+    /// Whether the volume was removed. Locked while its files are fetched, written or removed, so that the last write
+    /// has the latest data, and nothing is written after the removal.
     gone: Arc<tokio::sync::Mutex<bool>>,
 }
 
-/// What the volume may tell of the pod, as last seen.
+/// The last seen pod data that the volume can expose.
 struct PodSnapshot {
     pod: Packed<Pod>,
-    /// Tells these labels and annotations from others.
+    /// A hash of the labels and annotations, to detect changes.
     told: u64,
 }
 
@@ -57,7 +57,7 @@ impl PodSnapshot {
     }
 }
 
-/// The pod as far as it matters to one of its volumes: there is one for nearly every pod.
+/// Strips a pod down to the fields that one volume needs, since nearly every pod has such a volume.
 fn part(pod: &Pod, volume: &str) -> Pod {
     let meta = &pod.metadata;
     let whole = spec(pod);
@@ -112,7 +112,7 @@ impl ProjectedVolume {
         }
     }
 
-    /// The pod as last seen, as far as it matters here.
+    /// The last seen pod, with only the relevant fields.
     pub(crate) fn pod(&self) -> Arc<Pod> {
         Arc::new(lock(&self.pod).pod.open())
     }
@@ -122,19 +122,19 @@ impl ProjectedVolume {
         &self.name
     }
 
-    /// A container has it now.
+    /// Marks the volume as mounted.
     pub(crate) fn ready(&self) {
         self.is_ready.store(true, Ordering::Relaxed);
     }
 
-    /// Makes the folder show what the objects hold by now, if it was made before.
+    /// Refreshes the files from their sources, if the content was requested before.
     pub(crate) async fn make_again(&self, sources: &Sources, host: &Host) -> Result<(), String> {
         if self.is_wanted.load(Ordering::Relaxed) { self.make(sources, host).await } else { Ok(()) }
     }
 
-    /// Makes the folder show what the objects hold now.
+    /// Writes the files from the current state of their sources.
     pub(crate) async fn make(&self, sources: &Sources, host: &Host) -> Result<(), String> {
-        // Before anything is fetched: what changes from now on is heard of.
+        // Set before fetching, so that no later change is missed.
         self.is_wanted.store(true, Ordering::Relaxed);
         let gone = self.gone.clone().lock_owned().await;
         if *gone {
@@ -144,7 +144,7 @@ impl ProjectedVolume {
         let Some(volume) = declared(&pod, &self.name) else { return Ok(()) };
         let inputs = Inputs {
             pod: &pod,
-            // Items of a volume name the container they speak of.
+            // A placeholder: a volume's items name their container explicitly.
             container: &spec(&pod).containers[0],
             address: self.address,
             host,
@@ -152,7 +152,7 @@ impl ProjectedVolume {
             links: BTreeMap::new(),
             image: &[],
         };
-        // From before the token is made: its life begins then at the latest.
+        // Computed before the token is requested, so that renewal is never late.
         let renew_at = content::renew_after(volume).map(|after| {
             let wall = Timestamp::now().saturating_add(after).unwrap_or(Timestamp::MAX);
             (Instant::now() + after, wall)
@@ -160,7 +160,7 @@ impl ProjectedVolume {
         let files = content::files(volume, &inputs, sources).await?;
         *lock(&self.renew_at) = renew_at;
         let (folder, group) = (self.folder.clone(), ownership::group(&pod));
-        // The lock goes with the work, which nobody can stop once it has begun.
+        // The lock moves into the blocking task, which cannot be cancelled once it has started.
         let write = move || {
             let written = atomic_writer::replace(&folder, &files, group);
             drop(gone);
@@ -175,7 +175,7 @@ impl ProjectedVolume {
         std::fs::create_dir_all(&self.folder)
     }
 
-    /// Whether the folder shows files, however old.
+    /// Whether the directory has files, even stale ones.
     pub(crate) fn has_files(&self) -> bool {
         atomic_writer::current(&self.folder).exists()
     }
@@ -191,27 +191,27 @@ pub(crate) type Object = (String, Reference);
 
 type ByDirectory = HashMap<PathBuf, Arc<ProjectedVolume>>;
 
-/// All of them. A cheap handle.
+/// The table of all projected volumes. A cheap handle.
 #[derive(Clone, Default)]
 pub(crate) struct Table {
     known: Arc<Mutex<TableState>>,
-    /// Whether there ever was a volume in it.
+    /// Whether a volume was ever added.
     used: watch::Sender<bool>,
-    /// Rung when something is due.
+    /// Notified when a volume becomes due.
     bell: Arc<Notify>,
 }
 
 #[derive(Default)]
 struct TableState {
-    /// By the pod's uid.
+    /// By pod UID.
     pods: HashMap<String, ByDirectory>,
     users: HashMap<Object, ByDirectory>,
-    /// Those that may show something old, each at most once.
+    /// The volumes that may be stale, each at most once.
     due: ByDirectory,
 }
 
 impl Table {
-    /// Takes up a volume, before it is made: from now on no change of its objects is missed.
+    /// Registers a volume before its first write, so that no change to its objects is missed.
     pub(crate) fn enter(&self, uid: &str, made: ProjectedVolume) -> Arc<ProjectedVolume> {
         let mut known = lock(&self.known);
         let volumes = known.pods.entry(uid.to_owned()).or_default();
@@ -228,7 +228,7 @@ impl Table {
         made
     }
 
-    /// Takes up a volume that an earlier life of this node made. It may show something old by now, and hold an old token.
+    /// Adopts a volume from a previous run of the node. Its files and token may be stale.
     pub(crate) fn take_up(&self, uid: &str, made: ProjectedVolume) {
         let made = self.enter(uid, made);
         made.ready();
@@ -236,13 +236,13 @@ impl Table {
         self.make_due(made);
     }
 
-    /// The volume may show something old.
+    /// Schedules a refresh of the volume.
     pub(crate) fn make_due(&self, made: Arc<ProjectedVolume>) {
         lock(&self.known).due.insert(made.folder.clone(), made);
         self.bell.notify_one();
     }
 
-    /// Forgets a pod's volumes. Blocks until nobody writes them any more.
+    /// Removes a pod's volumes from the table. Blocks until writes in progress have finished.
     pub(crate) fn remove(&self, uid: &str) {
         let volumes = {
             let mut known = lock(&self.known);
@@ -270,7 +270,7 @@ impl Table {
         }
     }
 
-    /// The object is another than before.
+    /// Schedules a refresh of the volumes that use the object.
     pub(crate) fn object_changed(&self, object: &Object) {
         let mut known = lock(&self.known);
         if let Some(users) = known.users.get(object).cloned() {
@@ -279,7 +279,7 @@ impl Table {
         }
     }
 
-    /// The pod may have other labels and annotations than before.
+    /// Schedules a refresh of the pod's volumes if its labels or annotations have changed.
     pub(crate) fn pod_changed(&self, pod: &Arc<Pod>) {
         let mut known = lock(&self.known);
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -298,13 +298,13 @@ impl Table {
         }
     }
 
-    /// Volumes whose tokens are to be replaced by now, on either clock, are due.
+    /// Schedules a refresh of the volumes whose tokens need renewal by either clock.
     pub(crate) fn renew(&self, now: Instant, wall: Timestamp) {
         let mut known = lock(&self.known);
         let volumes = known.pods.values().flatten();
         let old = volumes.filter(|(_, made)| {
             let mut renew_at = lock(&made.renew_at);
-            // Taken, so that it is not due again while it is made.
+            // Cleared, so that the volume does not become due again during its refresh.
             renew_at.take_if(|at| at.0 <= now || at.1 <= wall).is_some()
         });
         let old: Vec<_> = old.map(|(folder, made)| (folder.clone(), made.clone())).collect();
@@ -325,7 +325,7 @@ impl Table {
         }
     }
 
-    /// Waits until there is a volume made of objects on this node.
+    /// Waits until this node has a projected volume.
     pub(crate) async fn used(&self) {
         // The sender is in `self`.
         self.used.subscribe().wait_for(|used| *used).await.ok();

@@ -17,12 +17,12 @@ use rustix::mount::{MountFlags, mount_remount};
 use crate::empty_dir::is_mount;
 use crate::sub_path::FOLDER;
 
-/// Makes them. A cheap handle.
+/// Creates read-only bind mounts. A cheap handle.
 #[derive(Clone)]
 pub(crate) struct ReadOnly {
-    /// Where the volumes of all pods are.
+    /// The parent directory of all pods' volumes.
     root: Arc<PathBuf>,
-    /// All of them through one mount, as nearly every pod has one that it may not write.
+    /// One shared mount of `root`, since nearly every pod has a read-only volume.
     all: Arc<OnceLock<Option<PinnedPath>>>,
 }
 
@@ -31,18 +31,18 @@ impl ReadOnly {
         Self { root, all: Arc::default() }
     }
 
-    /// Another way to the folder, on which nothing can be written, and what keeps it open. `None` where there is none.
+    /// Returns a read-only path to the directory, and the handle that keeps it valid. `None` if there is none.
     pub(crate) fn way_to(&self, folder: &Path) -> Option<(PathBuf, PinnedPath)> {
         self.all.get_or_init(|| self.open()).as_ref()?;
         match folder.strip_prefix(&*self.root) {
             Ok(_) if !is_mount(folder).unwrap_or(true) => self.way_inside(folder),
-            // What is mounted below it would not be seen.
+            // The bind mount would hide submounts.
             _ if fs::canonicalize(folder).and_then(|folder| has_mounts(&folder)).unwrap_or(true) => None,
             _ => self.mount(folder).map(|held| (held.path(), held)),
         }
     }
 
-    /// The same to a folder of a volume on which nothing is mounted. It need not be there yet.
+    /// A read-only path to a volume directory that is not a mount point. The directory need not exist yet.
     pub(crate) fn way_inside(&self, folder: &Path) -> Option<(PathBuf, PinnedPath)> {
         let all = self.all.get_or_init(|| self.open()).as_ref()?;
         let inside = folder.strip_prefix(&*self.root).ok()?;
@@ -72,7 +72,7 @@ impl ReadOnly {
 
 fn read_only(home: &Path, folder: &Path) -> io::Result<PinnedPath> {
     let named = BindMount::new(home, folder)?;
-    // A guest has no use for devices and programs either.
+    // A guest needs neither devices nor executables.
     let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount_remount(named.path(), MountFlags::BIND | flags, c"")?;
     Ok(PinnedPath::new(openat(CWD, named.path(), FOLDER, Mode::empty())?))

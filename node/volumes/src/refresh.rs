@@ -20,15 +20,15 @@ use tokio_util::sync::CancellationToken;
 use crate::projected::{ProjectedVolume, Table};
 use crate::{VolumeError, Volumes};
 
-/// Volumes that are made again at a time.
+/// Maximum concurrent refreshes.
 const AT_A_TIME: usize = 8;
-/// What could not be made again is tried after this, though no change is seen.
+/// Delay before a failed refresh is retried, even without a change.
 const RETRY: Duration = Duration::from_secs(30);
 
-/// How often is looked for tokens that must be replaced; the least that a token may live is ten minutes.
+/// Interval between checks for tokens that need renewal. A token's minimum lifetime is ten minutes.
 const LOOK_AT_TOKENS: Duration = Duration::from_secs(60);
 
-/// The task that does so.
+/// The task that refreshes projected volumes.
 pub struct Refresher {
     volumes: Volumes,
     client: kube::Client,
@@ -40,7 +40,7 @@ impl Refresher {
         Self { volumes, client, events }
     }
 
-    /// Follows the cluster until `shutdown`.
+    /// Watches the cluster until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         let follow = async {
             self.volumes.table.used().await;
@@ -59,7 +59,7 @@ impl Refresher {
         let mut retry_at = tokio::time::Instant::now();
         let mut tokens = tokio::time::interval(LOOK_AT_TOKENS);
         loop {
-            // What is due stays in the table when the other branch is taken.
+            // Cancel-safe: due volumes stay in the table if the other branch wins.
             let due = tokio::select! {
                 due = self.volumes.table.due() => due,
                 now = tokens.tick() => {
@@ -71,7 +71,7 @@ impl Refresher {
             let made = futures::stream::iter(due).map(|volume| self.make(volume));
             let again: Vec<_> =
                 made.buffer_unordered(AT_A_TIME).filter_map(std::future::ready).collect().await;
-            // Counted from the first failure: other volumes may be due all the time.
+            // Timed from the first failure, since other volumes may become due continuously.
             if failed.is_empty() {
                 retry_at = tokio::time::Instant::now() + RETRY;
             }
@@ -81,7 +81,7 @@ impl Refresher {
         }
     }
 
-    /// Returns the volume if that failed.
+    /// Refreshes a volume, and returns it if that failed.
     async fn make(&self, made: Arc<ProjectedVolume>) -> Option<Arc<ProjectedVolume>> {
         let Volumes { sources, host, .. } = &self.volumes;
         let reason = made.make_again(sources, host).await.err()?;
@@ -100,7 +100,7 @@ where
     let mut changes = watch(api, watcher::Config::default());
     while let Some(change) = changes.next().await {
         match change {
-            // After an interruption all are listed: whatever was missed meanwhile is looked at.
+            // After an interruption the watch lists all objects, so missed changes are picked up.
             Event::InitApply(object) | Event::Apply(object) | Event::Delete(object) => {
                 table.object_changed(&(object.namespace().unwrap_or_default(), reference(object.name_any())));
             }

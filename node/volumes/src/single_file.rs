@@ -15,7 +15,8 @@ use crate::sub_path::{self, Missing};
 use crate::{COPIES, MountSupport, Volumes, atomic_writer, mount_points, termination_message};
 
 impl Volumes {
-    /// The folder that shows `part` of the `copy` of a volume where it is mounted; `None` if that is no file.
+    /// Returns a directory mount that exposes the file `part` of a volume's `copy` at its mount path; `None` if it is
+    /// not a file.
     pub(crate) fn single_file(
         &self,
         copy: &Path,
@@ -30,7 +31,7 @@ impl Volumes {
         let all = || inputs.container.volume_mounts.iter().flatten().map(mount_points::of);
         let has_message =
             termination_message::place(inputs.container).is_some_and(|(folder, _)| folder == parent);
-        // The new folder would hide what the container has there.
+        // The new directory would hide what the container has at that path.
         if has_message || all().any(|other| parent.starts_with(other)) {
             return Err(format!(
                 "subPath {part:?} is a file, which a WebAssembly container cannot mount inside \
@@ -48,7 +49,7 @@ impl Volumes {
     }
 }
 
-/// Gives the file a second name, in place of the file of the container's last run.
+/// Hard-links the file, replacing the link from the container's previous run.
 fn link(file: &Path, folder: &Path, name: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     atomic_writer::remove_if_there(&folder.join(name))?;

@@ -20,26 +20,26 @@ use tokio::time::Instant;
 
 /// The ConfigMap that every namespace has.
 pub const ROOT_CA: &str = "kube-root-ca.crt";
-/// How long a pod that comes with its namespace waits for what controllers put into every namespace.
+/// How long a pod in a new namespace waits for the objects that controllers create in every namespace.
 const NEW_NAMESPACE: Duration = Duration::from_secs(2);
-/// Between two looks.
+/// The polling interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 type Fetched<T> = Result<Option<Arc<T>>, Arc<kube::Error>>;
 
-/// What variables were made of, by namespace and object: once, however many pods refer to it.
+/// The objects used for environment variables, by namespace and reference. Each is cached once for all pods.
 type ObjectCache = HashMap<(String, Reference), CachedObject>;
 
 /// An object as last fetched.
 #[derive(Default)]
 struct CachedObject {
-    /// It alone; none if it did not exist.
+    /// Only this object; empty if it did not exist.
     found: Objects,
-    /// The uids of the pods that have had it.
+    /// The UIDs of the pods that have fetched it.
     pods: HashSet<String>,
 }
 
-/// Fetches by namespace and name.
+/// Fetches objects by namespace and name.
 #[derive(Clone)]
 pub struct Sources {
     client: kube::Client,
@@ -50,7 +50,7 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// Over this client.
+    /// Creates a fetcher that uses `client`.
     pub fn new(client: kube::Client) -> Self {
         Self {
             client,
@@ -61,7 +61,7 @@ impl Sources {
         }
     }
 
-    /// The objects that exist of those referred to.
+    /// Fetches those of the referenced objects that exist.
     pub async fn fetch(
         &self,
         namespace: &str,
@@ -83,7 +83,8 @@ impl Sources {
         Ok(objects)
     }
 
-    /// The same for variables of the pod. While the API is away, it gets the last of what it has had before.
+    /// Fetches the objects for the pod's variables. While the API is unavailable, it returns the cached version of
+    /// objects that the pod has fetched before.
     pub async fn for_variables(&self, pod: &Pod, wanted: &[Reference]) -> Result<Objects, Arc<kube::Error>> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -110,7 +111,7 @@ impl Sources {
         Ok(objects)
     }
 
-    /// No container of the pod starts any more: what was kept for it alone goes.
+    /// Evicts the objects cached only for this pod, once none of its containers will start again.
     pub fn forget(&self, uid: &str) {
         self.kept().retain(|_, last| {
             last.pods.remove(uid);
@@ -123,8 +124,8 @@ impl Sources {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the pod's `imagePullSecrets` hold. Like upstream, one that is missing or broken is passed over: the
-    /// image may do without.
+    /// Reads the pod's `imagePullSecrets`. As upstream, a missing or invalid one is skipped, since the image may not
+    /// need it.
     pub async fn credentials(&self, pod: &Pod) -> Credentials {
         let mut credentials = Credentials::named_by(pod);
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -150,7 +151,7 @@ impl Sources {
         credentials
     }
 
-    /// A new token of the pod's ServiceAccount. It ends with the pod, or when its time is over.
+    /// Requests a new token for the pod's ServiceAccount. It is valid until the pod is deleted or it expires.
     pub async fn token(
         &self,
         pod: &Pod,
@@ -189,7 +190,7 @@ impl Sources {
         Ok(made.status.and_then(|status| status.token).unwrap_or_default())
     }
 
-    /// The ConfigMap with the cluster's authority, which a controller makes just after its namespace.
+    /// Waits for the ConfigMap with the cluster's CA, which a controller creates shortly after its namespace.
     pub async fn await_root_ca(&self, namespace: &str) {
         let deadline = Instant::now() + NEW_NAMESPACE;
         while Instant::now() < deadline {
@@ -201,7 +202,7 @@ impl Sources {
         }
     }
 
-    /// The RuntimeClass of a name, if there is one.
+    /// Fetches the named RuntimeClass, if it exists.
     pub async fn runtime_class(&self, name: &str) -> Fetched<RuntimeClass> {
         self.classes.get(name.to_owned(), fetch(Api::all(self.client.clone()), name.to_owned())).await
     }
@@ -219,7 +220,7 @@ impl Sources {
     }
 }
 
-/// Whether the API is there, and says no.
+/// Whether the API responded and rejected the request.
 fn is_refusal(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code < 500)
 }
@@ -237,7 +238,7 @@ mod tests {
 
     use super::*;
 
-    /// Asks an API that answers all with this code, and with a ConfigMap of this version if it is 200.
+    /// Fetches from an API that always responds with `code`, and for 200 with a ConfigMap of this version.
     async fn version_for(uid: &str, sources: &mut Sources, code: u16, version: &str) -> Option<String> {
         let answer = match code {
             200 => json!({"metadata": {"name": "m", "resourceVersion": version}}),

@@ -11,7 +11,7 @@ use isopod_node_pod::mount::PinnedPath;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, openat, openat2};
 use rustix::io::Errno;
 
-/// Opens `sub_path` inside `volume`; what is missing is made if `missing` says so. Links inside the volume are followed.
+/// Opens `sub_path` inside `volume`, creating it if `missing` allows. Symlinks within the volume are followed.
 pub(crate) fn part(
     volume: &Path,
     sub_path: &str,
@@ -43,14 +43,14 @@ fn find(volume: &OwnedFd, sub_path: &str, kind: OFlags) -> Result<OwnedFd, Errno
     let mut tries = 0;
     loop {
         match openat2(volume, sub_path, kind, Mode::empty(), within) {
-            // Something was renamed meanwhile, so that the kernel cannot tell whether it stayed inside.
+            // A concurrent rename kept the kernel from verifying that the path stayed inside.
             Err(Errno::AGAIN) if tries < TRIES => tries += 1,
             other => return other,
         }
     }
 }
 
-/// Makes the folders of the way that are missing, with the rights of the volume itself. Follows no links.
+/// Creates the missing directories of the path, with the volume's own permissions. Follows no symlinks.
 fn make(volume: &OwnedFd, sub_path: &str) -> Result<OwnedFd, Errno> {
     let rights = Mode::from_raw_mode(fstat(volume)?.st_mode);
     let mut folder = openat(volume, ".", FOLDER, Mode::empty())?;
@@ -60,7 +60,7 @@ fn make(volume: &OwnedFd, sub_path: &str) -> Result<OwnedFd, Errno> {
         folder = match mkdirat(&folder, part, rights) {
             Ok(()) => {
                 let made = openat(&folder, part, flags, Mode::empty())?;
-                // Whatever this process takes away from the rights of new files.
+                // Override the umask.
                 fchmod(&made, rights)?;
                 made
             }
@@ -74,25 +74,25 @@ fn make(volume: &OwnedFd, sub_path: &str) -> Result<OwnedFd, Errno> {
 /// What a container can mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MountSupport {
-    /// Folders only, as WebAssembly containers.
+    /// Only directories, as for WebAssembly containers.
     Folders,
-    /// Files too, as Docker containers.
+    /// Directories and files, as for Docker containers.
     Files,
 }
 
-/// What happens to parts of the way that are not there.
+/// How to handle missing path components.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
-    /// They are made.
+    /// Create them.
     Made,
-    /// They are an error.
+    /// Fail.
     Told,
 }
 
 const ANYTHING: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
-/// To hold a folder open.
+/// Flags for holding a directory open.
 pub(crate) const FOLDER: OFlags = ANYTHING.union(OFlags::DIRECTORY);
-/// A way that changes while it is looked for is looked for so many times more.
+/// Retries for a path that changes while it is resolved.
 const TRIES: usize = 16;
 
 #[cfg(test)]
@@ -153,7 +153,8 @@ mod tests {
         assert_eq!(names(&held), ["inside"]);
     }
 
-    /// One thread exchanges a folder and a link out of the volume without pause; whatever is found meanwhile is inside.
+    /// One thread keeps swapping a directory with a symlink that leaves the volume. Every successful lookup must be
+    /// inside.
     #[test]
     fn a_race_of_links_never_leads_out() {
         let (volume, outside) = (TempDir::new().unwrap(), TempDir::new().unwrap());

@@ -14,19 +14,20 @@ use rustix::fs::{Mode, OFlags, open, openat};
 use crate::sub_path::{self, Missing};
 use crate::{MountSupport, Volumes, mount_points};
 
-/// A longer message is cut here, as upstream.
+/// Longer messages are truncated, as upstream.
 const BYTES: u64 = 4096;
-/// Beside the volumes of the pod: no volume may have this name.
+/// A directory next to the pod's volumes. No volume can have this name.
 const FOLDER: &str = "..messages";
 
-/// The file, and the folder that it is in as the container sees it.
+/// The message file's directory and path inside the container.
 pub(crate) fn place(container: &Container) -> Option<(&Path, &Path)> {
     let path = Path::new(container.termination_message_path.as_deref().unwrap_or("/dev/termination-log"));
     Some((path.parent()?, path))
 }
 
 impl Volumes {
-    /// An empty folder for the message of the container's next run; `None` if a volume lies there. Blocks on the disk.
+    /// Creates an empty directory for the message of the container's next run; `None` if a volume is mounted there.
+    /// Blocks on the disk.
     pub fn message_folder(&self, pod: &Pod, container: &Container) -> io::Result<Option<Mount>> {
         let Some((parent, path)) = place(container) else { return Ok(None) };
         if mounted(container, path).is_some() {
@@ -45,19 +46,19 @@ impl Volumes {
         }))
     }
 
-    /// Whether a volume lies where the container may leave a message.
+    /// Whether a volume is mounted over the container's termination message path.
     pub fn mounts_message(container: &Container) -> bool {
         place(container).is_some_and(|(_, path)| mounted(container, path).is_some())
     }
 
-    /// Where the container may leave a message; `None` if this node has no such place.
+    /// The container's termination message file; `None` if this node cannot provide one.
     pub fn message_file(&self, pod: &Pod, container: &Container) -> Option<MessageFile> {
         let (parent, path) = place(container)?;
         let (folder, inside) = match mounted(container, path) {
             None => (self.own(pod, container), PathBuf::new()),
             Some((volume, inside)) => {
                 let mut volumes = spec(pod).volumes.iter().flatten();
-                // Others are not written, or belong to the machine.
+                // Other volume types are read-only, or belong to the host.
                 volumes.find(|one| one.name == volume && one.empty_dir.is_some())?;
                 let uid = pod.metadata.uid.as_deref().unwrap_or_default();
                 (self.folder(uid).join(volume), parent.strip_prefix(&inside).unwrap_or(parent).to_owned())
@@ -71,31 +72,31 @@ impl Volumes {
     }
 }
 
-/// The volume that is mounted where `path` is, and the place where it is.
+/// The name and mount path of the volume that contains `path`.
 fn mounted<'a>(container: &'a Container, path: &Path) -> Option<(&'a str, PathBuf)> {
     let mounts =
         container.volume_mounts.iter().flatten().map(|mount| (mount.name.as_str(), mount_points::of(mount)));
     mounts.filter(|(_, at)| path.starts_with(at)).max_by_key(|(_, at)| at.components().count())
 }
 
-/// A file that a container may have written before it ended.
+/// A file that a container may have written before it exited.
 pub struct MessageFile {
-    /// Of this machine.
+    /// A directory on the host.
     folder: PathBuf,
-    /// Below `folder`.
+    /// Relative to `folder`.
     inside: PathBuf,
-    /// As the container sees it.
+    /// The path inside the container.
     path: PathBuf,
 }
 
 impl MessageFile {
-    /// What the container left to say. Blocks on the disk.
+    /// Reads the termination message. Blocks on the disk.
     pub fn read(&self) -> Option<String> {
         read(&self.folder, &self.inside, &self.path)
     }
 }
 
-/// Links are not followed: the container may have put them there.
+/// Symlinks are not followed, since the container may have created them.
 fn read(folder: &Path, inside: &Path, path: &Path) -> Option<String> {
     let held = match inside.as_os_str().is_empty() {
         true => open(folder, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?,
@@ -104,7 +105,7 @@ fn read(folder: &Path, inside: &Path, path: &Path) -> Option<String> {
             open(held.path(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?
         }
     };
-    // Without waiting, should it be a pipe.
+    // Non-blocking, in case it is a pipe.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = std::fs::File::from(openat(held, path.file_name()?, flags, Mode::empty()).ok()?);
     let mut bytes = Vec::new();

@@ -48,14 +48,14 @@ fn a_change_that_fails_leaves_nothing_and_the_next_one_makes_up_for_it() {
     let folder = TempDir::new().unwrap();
     atomic_writer::replace(folder.path(), &files(&[("a", "1"), ("a/b", "below a file")]), None).unwrap_err();
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
-    // The second time is after one that had no room for the name.
+    // The second iteration simulates a previous attempt that had no space for the link.
     for _ in 0..2 {
         atomic_writer::replace(folder.path(), &files(&[("a", "1")]), None).unwrap();
         fs::remove_file(folder.path().join("a")).expect("it has its name");
     }
 }
 
-/// One thread replaces the files without pause; another finds all of them as they were at one time.
+/// One thread keeps replacing the files; another must always see a consistent snapshot.
 #[test]
 fn readers_never_see_half_of_a_change() {
     let folder = TempDir::new().unwrap();
@@ -71,7 +71,7 @@ fn readers_never_see_half_of_a_change() {
         let mut found = 0;
         while !writer.is_finished() {
             let now = volume.join(fs::read_link(volume.join("..data")).expect("it is always there"));
-            // What has just been replaced may be gone.
+            // Files that were just replaced may be gone.
             let read = ["a", "b"].map(|name| fs::read_to_string(now.join(name)).ok());
             let read: Vec<_> = read.into_iter().flatten().collect();
             found += read.len();
@@ -89,7 +89,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         rustls::crypto::ring::default_provider().install_default().ok();
-        // Nothing here asks the API.
+        // These tests never call the API.
         let client =
             kube::Client::try_from(kube::Config::new("http://127.0.0.1:1".parse().unwrap())).unwrap();
         Self::with(client)
@@ -207,7 +207,7 @@ async fn single_files_share_a_folder_above_them_that_hides_no_other() {
     let part = |part: &str, at: &str| json!({"name": "d", "subPath": part, "mountPath": at});
     let wanted =
         json!([part("name", "/etc/a"), part("in", "/etc/in"), part("name", "/c"), part("in/ip", "/etc/b")]);
-    // The second time is a container that starts again.
+    // The second iteration simulates a container restart.
     for _ in 0..2 {
         let mounts = fixture.mounts(volumes.clone(), wanted.clone()).await.unwrap();
         let seen: Vec<_> = mounts.iter().map(|mount| mount.guest_path.as_str()).collect();
@@ -317,7 +317,7 @@ async fn what_changes_makes_its_volumes_due_until_the_pod_is_gone() {
         {"name": "d", "downwardAPI": {"items": [{"path": "l", "fieldRef": {"fieldPath": "metadata.labels"}}]}},
     ]);
     for name in ["one", "two", "d"] {
-        // Those of objects cannot be made, as there is no API; from now on their objects are minded all the same.
+        // Projected volumes fail without an API, but their objects are still tracked from now on.
         fixture.mounts(volumes.clone(), json!([{"name": name, "mountPath": "/v"}])).await.ok();
     }
     let object = |reference| ("ns".to_owned(), reference);
@@ -367,7 +367,7 @@ fn a_token_is_replaced_when_most_of_its_life_is_over() {
     }
 }
 
-/// An API with one claim, whose volume lies in `folder`.
+/// An API with one claim, whose volume is in `folder`.
 fn one_claim(folder: &Path) -> kube::Client {
     let claim = json!({"metadata": {"name": "data", "namespace": "ns", "uid": "c"}, "spec": {"volumeName": "pv"},
                        "status": {"phase": "Bound"}});
@@ -415,7 +415,7 @@ async fn volumes_are_counted_as_long_as_their_pod_is_there() {
     assert!(totals.is_empty() && claims.is_empty());
 }
 
-/// An API that gives another token each time.
+/// An API that issues a different token each time.
 fn tokens() -> kube::Client {
     let given = Arc::new(std::sync::atomic::AtomicU32::new(0));
     let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
@@ -428,7 +428,7 @@ fn tokens() -> kube::Client {
     kube::Client::new(service, "default")
 }
 
-/// The mount of a volume with a token that lives so long.
+/// Mounts a volume with a token of this lifetime.
 async fn token_mount(fixture: &Fixture, name: &str, seconds: u32) -> Mount {
     let token = json!({"serviceAccountToken": {"path": "token", "expirationSeconds": seconds}});
     let volumes = json!([{"name": name, "projected": {"sources": [token]}}]);
@@ -484,7 +484,7 @@ async fn a_container_finds_a_new_token_before_the_old_one_ends() {
         made.make(&fixture.volumes.sources, &fixture.volumes.host).await.unwrap();
     }
     assert_eq!(read(), "token 1");
-    // The machine has slept, or its clock was set.
+    // The machine was suspended, or its clock was changed.
     table.renew(now, wall + seconds(3600));
     assert_eq!(due(table).await, ["v"]);
 }

@@ -15,14 +15,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::empty_dir::{is_mount, limit};
 
-/// From one look to the next, as upstream.
+/// Interval between scans, as upstream.
 const PAUSE: Duration = Duration::from_secs(10);
-/// Looking takes this part of the time at most: who has many files is looked at less often.
+/// The pause is at least this multiple of a scan's duration, so that volumes with many files are scanned less often.
 const SHARE: u32 = 20;
-/// A folder counts as so much at least, so that its limit also bounds what there is to look through.
+/// Minimum size counted per directory, so that a size limit also bounds the work of a scan.
 const LEAST_OF_A_FOLDER: u64 = 4096;
 
-/// All such folders, by pod. A cheap handle.
+/// The directories with size limits, by pod. A cheap handle.
 #[derive(Clone, Default)]
 pub(crate) struct SizeLimits {
     pods: watch::Sender<Pods>,
@@ -34,26 +34,26 @@ struct LimitedDirectory {
     path: PathBuf,
     volume: String,
     bytes: u64,
-    /// As the pod writes it.
+    /// As written in the pod spec.
     limit: String,
 }
 
-/// A pod that must go.
+/// A pod that must be evicted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitExceeded {
-    /// Its uid.
+    /// The pod's UID.
     pub uid: String,
-    /// Why, in upstream's words.
+    /// The reason, in upstream's wording.
     pub message: String,
 }
 
 impl LimitExceeded {
-    /// How the kubelet calls what such a pod has to go for.
+    /// The kubelet's eviction signal for such a pod.
     pub const SIGNAL: &str = "emptydirfs.limit";
 }
 
 impl SizeLimits {
-    /// Takes up the pod if it has such folders. `folders` has them by name, or will have them.
+    /// Tracks the pod if it has volumes with size limits. `folders` is their parent directory; they need not exist yet.
     pub(crate) fn add(&self, pod: &Pod, folders: &Path) {
         let limited = limited(pod, folders);
         if !limited.is_empty() {
@@ -66,7 +66,7 @@ impl SizeLimits {
         self.pods.send_if_modified(|pods| pods.remove(uid).is_some());
     }
 
-    /// Waits until pods have outgrown a limit. Each is told once.
+    /// Waits until pods exceed a limit. Each pod is reported once.
     pub(crate) async fn outgrown(&self) -> Vec<LimitExceeded> {
         let mut pause = PAUSE;
         loop {
@@ -84,7 +84,7 @@ impl SizeLimits {
     }
 }
 
-/// Those of which a folder has outgrown its limit.
+/// Returns the pods with a directory over its limit.
 fn look(pods: &Pods) -> Vec<LimitExceeded> {
     let outgrown = |(uid, folders): (&String, &Arc<[LimitedDirectory]>)| {
         Some(LimitExceeded {
@@ -111,7 +111,7 @@ fn limited(pod: &Pod, folders: &Path) -> Arc<[LimitedDirectory]> {
 
 impl LimitedDirectory {
     fn outgrown(&self) -> Option<String> {
-        // One in memory cannot hold more than its size, and may be full.
+        // A tmpfs enforces its own size, and may legitimately be full.
         if is_mount(&self.path).unwrap_or(false) {
             return None;
         }
@@ -121,22 +121,22 @@ impl LimitedDirectory {
     }
 }
 
-/// What lies below a folder takes of its disk.
+/// The disk usage of a directory's contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryUsage {
-    /// Bytes, by the blocks that are in use.
+    /// Bytes in allocated blocks.
     pub bytes: u64,
-    /// Files and folders.
+    /// The number of files and directories.
     pub files: u64,
 }
 
 impl DirectoryUsage {
-    /// Looks through all of it. Blocks on the disk.
+    /// Scans the whole directory. Blocks on the disk.
     pub fn below(folder: &Path) -> Self {
         Self::until(folder, |_| false)
     }
 
-    /// Looks through it until that is enough. What goes away meanwhile counts nothing, nor what is mounted there.
+    /// Scans until `is_enough` returns true. Skips entries deleted meanwhile, and other mounts.
     fn until(folder: &Path, is_enough: impl Fn(&Self) -> bool) -> Self {
         let mut taken = Self::default();
         let visited = dirs::visit(folder, |found| {
@@ -159,7 +159,7 @@ impl Sum for DirectoryUsage {
     }
 }
 
-/// What a folder counts as that is too deep to be looked through: more than any limit, so that nothing can be hidden there.
+/// The usage reported for a directory too deep to scan. It exceeds every limit, so that nothing can be hidden there.
 const UNCOUNTABLE: DirectoryUsage = DirectoryUsage { bytes: 1 << 50, files: 1 << 40 };
 
 #[cfg(test)]
