@@ -23,19 +23,20 @@ use crate::context::{Context, MAX_RESULT_BYTES, Reservation, result_too_large};
 use crate::volume::VolumePath;
 
 const MAX_NAME_BYTES: usize = 1024;
-/// What an open transfer or listing counts as. It also bounds the files and connections that they keep open.
+/// The memory budget charged for an open transfer or listing. It also bounds the files and connections that they keep
+/// open.
 const TRANSFER_BYTES: usize = 512 << 10;
 
-/// What backs a store.
+/// The backend of a store.
 #[derive(Clone)]
 pub enum Binding {
-    /// A directory. An error says why this container cannot use it.
+    /// A directory, or the reason why this container cannot use it.
     Directory(Result<VolumePath, String>),
     /// An S3 bucket.
     S3(Bucket),
 }
 
-/// The blob stores of one component. Errors are texts, as in the interface.
+/// The blob stores of one component. Errors are strings, as in the interface.
 pub struct Stores {
     bound: BTreeMap<String, (Binding, OnceLock<Result<Container, String>>)>,
     context: Arc<Context>,
@@ -69,7 +70,7 @@ impl Stores {
         Ok(Container { name: name.into(), backend, context: self.context.clone() })
     }
 
-    /// Begins an object whose container and name are given later.
+    /// Starts an upload whose container and name are set later.
     pub fn upload(&self) -> Upload {
         Upload::new(self.context.clone())
     }
@@ -128,12 +129,12 @@ impl Container {
         self.logged(self.backend.info(name).await)
     }
 
-    /// The same for an object that must exist.
+    /// Returns the size and time of an object that must exist.
     pub async fn info(&self, name: &str) -> Result<ObjectInfo, String> {
         self.find(name).await?.ok_or_else(|| backend::not_found(name))
     }
 
-    /// Reads the bytes from `first` to `last`, both inclusive, as far as the object has them.
+    /// Reads the bytes from `first` to `last`, both inclusive, clamped to the object's size.
     pub async fn read(&self, name: &str, first: u64, last: u64) -> Result<Download, String> {
         self.check(name)?;
         let (reservation, container) = (self.reserve()?, self.clone());
@@ -166,7 +167,7 @@ impl Container {
     /// Copies an object and then deletes the original.
     pub async fn rename(&self, name: &str, target: &Container, target_name: &str) -> Result<(), String> {
         self.copy(name, target, target_name).await?;
-        // Two stores may be bound to the same place.
+        // Two stores may be bound to the same location.
         if self.backend.location(name) == target.backend.location(target_name) {
             Ok(())
         } else {
@@ -220,7 +221,7 @@ impl Listing {
         Ok((names, false))
     }
 
-    /// Skips up to `count` names. Returns how many it did, and whether the listing has ended.
+    /// Skips up to `count` names. Returns the number skipped, and whether the listing has ended.
     pub async fn skip(&mut self, count: u64) -> Result<(u64, bool), String> {
         for skipped in 0..count {
             if self.next().await?.is_none() {

@@ -19,7 +19,7 @@ pub enum VariableError {
         "invalid name: it must start with a lower-case letter, followed by lower-case letters, digits and '_'"
     )]
     InvalidName,
-    /// Nothing defines it. Holds the environment variable that would.
+    /// The variable is not defined. Holds the name of the environment variable that would define it.
     #[error("not defined: set {0} in the container's env or envFrom")]
     Undefined(String),
 }

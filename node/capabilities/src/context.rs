@@ -1,4 +1,4 @@
-//! What all backends of one component share: the pod's network and log, and a budget for memory that handles keep alive.
+//! State shared by all backends of one component: the pod's network and log, and a budget for memory held by handles.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The largest result of one call: the rows of a query, a reply of Redis, all keys of a store, a blob read at once.
 pub const MAX_RESULT_BYTES: usize = 32 << 20;
 
-/// What the handles of all instances of a component may keep in the host's memory.
+/// The host memory that the handles of all instances of a component may hold.
 const BUDGET_BYTES: usize = 256 << 20;
 
 /// The pod that a component runs in. The runtime implements it.
@@ -31,8 +31,8 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// Decides by URL scheme (`postgres`, `redis`, `rediss`), host and port whether a component may connect. An error says how to
-/// allow it.
+/// Decides by URL scheme (`postgres`, `redis`, `rediss`), host and port whether a component may connect. The error
+/// explains how to allow it.
 pub type HostFilter = Arc<dyn Fn(&str, &str, u16) -> Result<(), String> + Send + Sync>;
 
 /// A part of the component's memory budget, returned when dropped.
@@ -77,14 +77,14 @@ impl Context {
     }
 }
 
-/// Runs clean-up that a destructor cannot await. It must end by itself, and is skipped where no runtime is left.
+/// Spawns clean-up that a destructor cannot await. It must terminate by itself, and is skipped if there is no runtime.
 pub(crate) fn clean_up(work: impl Future<Output = ()> + Send + 'static) {
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(work);
     }
 }
 
-/// An error followed by those of its causes that its text does not contain already.
+/// Formats an error, followed by the causes that its message does not already contain.
 pub(crate) fn with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |&error| error.source()).map(ToString::to_string) {

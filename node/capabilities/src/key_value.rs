@@ -43,7 +43,7 @@ pub trait Store: Send + Sync {
     /// Returns the value of each of `keys`, in the same order.
     async fn get_many(&self, keys: &[String]) -> Result<Vec<Option<Bytes>>, Error>;
 
-    /// Sets all of `entries`. Of a key that is repeated, the last value counts.
+    /// Sets all of `entries`. If a key is repeated, the last value wins.
     async fn set_many(&self, entries: Vec<(String, Bytes)>) -> Result<(), Error>;
 
     /// Removes all of `keys`. Missing keys are not an error.
@@ -91,7 +91,7 @@ pub enum Swap {
 /// never contains credentials or values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The store has no room. Nothing was written.
+    /// The store is full. Nothing was written.
     #[error("store is full: {0}")]
     Full(String),
     /// A key, value, batch or cursor is too large or malformed. Nothing was written.
@@ -102,7 +102,7 @@ pub enum Error {
         "value is not a decimal 64-bit integer, or the sum overflows; set the key to a number such as \"0\""
     )]
     NotACounter,
-    /// The backend refused the caller's credentials or rights.
+    /// The backend rejected the caller's credentials or denied permission.
     #[error("access denied: {0}")]
     Denied(String),
     /// The backend did not respond. A write may or may not have been applied.

@@ -1,8 +1,9 @@
-//! What components reach beyond WASI: key-value stores, configuration, SQLite, PostgreSQL, Redis and blob stores.
+//! Host capabilities beyond WASI: key-value stores, configuration, SQLite, PostgreSQL, Redis and blob stores.
 //!
-//! [`Bindings`] says what one component may reach, and [`Capabilities`] holds its connections. Nothing is opened before its
-//! first use. Every error is returned for the guest and, unless it is the application's own affair (a failed SQL statement),
-//! reported to the pod's log. The runtime adapts these types to the packages and versions that guests import.
+//! [`Bindings`] lists what one component may access, and [`Capabilities`] holds its connections. Nothing is opened
+//! before its first use. Every error is returned to the guest and, unless it is an application error (a failed SQL
+//! statement), written to the pod's log. The runtime adapts these types to the packages and versions that guests
+//! import.
 
 pub mod blobs;
 pub mod config;
@@ -26,7 +27,8 @@ pub use self::context::{HostFilter, Io, MAX_RESULT_BYTES, OverBudget, Pod, Reser
 pub use self::secret::SecretData;
 pub use self::volume::VolumePath;
 
-/// What one component may reach, by the names that it uses. A Spin application derives one for each of its components.
+/// The resources that one component may access, by the names it uses. A Spin application derives one for each
+/// component.
 #[derive(Clone, Default)]
 pub struct Bindings {
     /// The values of `wasi:config` and of Spin's variables.
@@ -37,7 +39,7 @@ pub struct Bindings {
     pub built_in_stores: Option<Arc<dyn key_value::BuiltInStores>>,
     /// Key-value stores.
     pub key_value: BTreeMap<String, key_value::Binding>,
-    /// SQLite databases. An error says why this container cannot use the file.
+    /// SQLite databases: each file, or the reason why this container cannot use it.
     pub sqlite: BTreeMap<String, Result<VolumePath, String>>,
     /// Blob stores.
     pub blobs: BTreeMap<String, blobs::Binding>,
@@ -45,7 +47,7 @@ pub struct Bindings {
     pub allowed_hosts: Option<HostFilter>,
 }
 
-/// Shows no values: they include credentials.
+/// Omits the values, which include credentials.
 impl std::fmt::Debug for Bindings {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Bindings").field("namespace", &self.namespace).finish_non_exhaustive()

@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::context::{Io, MAX_RESULT_BYTES, Pod, result_too_large};
 
-/// The time to connect and log in.
+/// Timeout for connecting and authenticating.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The certificate authorities that a server is verified against.
@@ -24,7 +24,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Trust(Option<Arc<ClientConfig>>);
 
 impl Trust {
-    /// Trusts the certificates in `pem`, or without any the node's root certificates.
+    /// Trusts the certificates in `pem`, or the node's root certificates if it is `None`.
     pub(crate) fn new(pem: Option<&str>) -> Result<Self, String> {
         let Some(pem) = pem else { return Ok(Self(None)) };
         let mut roots = RootCertStore::empty();

@@ -25,14 +25,14 @@ struct Idle<T> {
     has_sweeper: bool,
 }
 
-/// The right to use one connection.
+/// A permit to use one connection.
 pub(crate) struct Slot<T> {
     key: String,
     idle: Weak<Mutex<Idle<T>>>,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Every connection stayed in use for the whole wait.
+/// No connection became free before the timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("all {0} connections of this component are in use; close connections sooner, or add replicas")]
 pub(crate) struct Exhausted(usize);

@@ -18,7 +18,7 @@ pub use self::value::{Column, DataType, Range, Value};
 use crate::context::{Context, clean_up, result_too_large, with_causes};
 use crate::pool::{Pool, Slot};
 
-/// Of one component. PostgreSQL allows 100 in all by default.
+/// Per component. PostgreSQL's default limit is 100 in total.
 const MAX_CONNECTIONS: usize = 16;
 
 /// Why a call failed.
@@ -53,11 +53,11 @@ impl From<tokio_postgres::Error> for Error {
 /// The result of a query.
 #[derive(Debug, Default)]
 pub struct Rows {
-    /// The columns, also if there is no row.
+    /// The columns, even if there are no rows.
     pub columns: Vec<Column>,
     /// The values of each row.
     pub rows: Vec<Vec<Value>>,
-    /// The memory that the rows take.
+    /// The memory used by the rows.
     pub bytes: usize,
 }
 
@@ -94,7 +94,7 @@ impl Servers {
     }
 }
 
-/// A connection that one guest has to itself. Dropping it rolls back an open transaction and resets the session.
+/// A connection used exclusively by one guest. Dropping it rolls back an open transaction and resets the session.
 pub struct Connection {
     lease: Option<(Slot<Session>, Session)>,
     /// Held during a statement.

@@ -104,10 +104,10 @@ impl Servers {
     }
 }
 
-/// A connection that one guest has to itself.
+/// A connection used exclusively by one guest.
 pub struct Connection {
     lease: Option<(Slot<Client>, Client)>,
-    /// Whether it has no session state and no command under way. Locked during a command.
+    /// Whether it has no session state and no command in progress. Locked during a command.
     is_clean: Mutex<bool>,
     context: Arc<Context>,
 }

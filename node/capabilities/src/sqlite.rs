@@ -1,6 +1,6 @@
 //! SQLite databases on a pod's volumes.
 //!
-//! Statements run on blocking threads, and are interrupted when their caller gives up or their time is over.
+//! Statements run on blocking threads, and are interrupted when the caller cancels or they time out.
 
 mod sandbox;
 #[cfg(test)]
@@ -29,7 +29,7 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Instructions of SQLite's virtual machine between two checks for an interruption.
 const CHECK_INTERVAL: i32 = 200;
 
-/// The statements of all pods that run at once. The node needs the rest of the blocking threads for its own files.
+/// Limits concurrent statements across all pods. The node needs the remaining blocking threads for its own file I/O.
 static RUNNING: Semaphore = Semaphore::const_new(128);
 
 /// Why a call failed.
@@ -83,7 +83,7 @@ pub struct Rows {
     pub columns: Vec<String>,
     /// The values of each row.
     pub rows: Vec<Vec<Value>>,
-    /// The memory that the rows take.
+    /// The memory used by the rows.
     pub bytes: usize,
 }
 
@@ -120,7 +120,7 @@ impl Databases {
     }
 }
 
-/// A connection that one guest has to itself. Dropping the last clone rolls back an open transaction.
+/// A connection used exclusively by one guest. Dropping the last clone rolls back an open transaction.
 #[derive(Clone)]
 pub struct Connection {
     lease: Arc<Mutex<Lease>>,

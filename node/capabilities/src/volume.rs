@@ -23,7 +23,7 @@ pub struct VolumePath {
     pub keep_alive: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-/// What happens to directories that do not exist.
+/// How to handle missing directories.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Missing {
     Create,

@@ -9,7 +9,7 @@ use futures::stream::BoxStream;
 /// The content of an object.
 pub type Chunks = BoxStream<'static, Result<Bytes, String>>;
 
-/// What is known of an object.
+/// The metadata of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObjectInfo {
     /// Its length in bytes.
@@ -21,7 +21,7 @@ pub struct ObjectInfo {
 /// Names have been validated: they are relative paths without `.` or `..`.
 #[async_trait]
 pub(super) trait Backend: Send + Sync {
-    /// A text that is equal for two names of the same object, also in different stores.
+    /// A string that is equal for two names of the same object, even in different stores.
     fn location(&self, name: &str) -> String;
 
     async fn info(&self, name: &str) -> Result<Option<ObjectInfo>, String>;

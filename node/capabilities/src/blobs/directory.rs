@@ -19,7 +19,7 @@ use super::backend::{Backend, Chunks, ObjectInfo};
 use crate::context::{Context, MAX_RESULT_BYTES};
 use crate::volume::{self, Missing, VolumePath};
 
-/// Files that are still being written start with this, and are not listed.
+/// File name prefix of uploads in progress, which are not listed.
 const PARTIAL: &str = ".isopod-upload-";
 const CHUNK_BYTES: usize = 128 << 10;
 

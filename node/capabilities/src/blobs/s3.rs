@@ -39,13 +39,13 @@ use crate::context::{Context, MAX_RESULT_BYTES, Pod, with_causes};
 use crate::network::{CONNECT_TIMEOUT, Socket, Trust};
 use crate::secret::{self, SecretData};
 
-/// The time for the head of a response, and for each chunk of an object.
+/// Timeout for the response headers, and for each chunk of an object.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// S3's smallest part. With its 10,000 parts, an object has at most 48 GiB.
 const PART_BYTES: usize = 5 << 20;
 const NO_SUCH_BUCKET: &str = "<Code>NoSuchBucket</Code>";
 
-/// Where a bucket is, and how to log in to it.
+/// The address and credentials of a bucket.
 #[derive(Clone)]
 pub struct Bucket {
     builder: Box<AmazonS3Builder>,
@@ -89,7 +89,7 @@ impl Bucket {
         if let Some(token) = secret::optional(data, "session-token")? {
             builder = builder.with_token(checked("session-token", token, "-._+/=")?);
         }
-        // A bucket with Object Lock takes no upload without a checksum.
+        // A bucket with Object Lock rejects uploads without a checksum.
         match secret::optional(data, "checksum")?.as_deref() {
             None | Some("sha256") => builder = builder.with_checksum_algorithm(Checksum::SHA256),
             Some("none") => {}
@@ -207,7 +207,8 @@ impl Backend for S3 {
     }
 }
 
-/// Refuses what `Path::parse` would change: the empty name, for one, would address the key of the prefix itself.
+/// Rejects names that `Path::parse` would change. For example, the empty name would address the key of the prefix
+/// itself.
 fn path(name: &str) -> Result<Path, String> {
     if !has_valid_parts(name) {
         return Err(format!("invalid object name {name:?}"));
@@ -228,7 +229,7 @@ fn if_exists<T>(result: object_store::Result<T>) -> Result<Option<T>, String> {
 
 fn describe(error: object_store::Error) -> String {
     let text = with_causes(&error);
-    // S3's own text of a refusal repeats the access key and the session token.
+    // S3's error message would reveal the access key and the session token.
     if ["401 Unauthorized", "403 Forbidden"].iter().any(|status| text.contains(status)) {
         return "access denied; check the keys in the store's Secret and the bucket's policy, then restart the pod".to_owned();
     }

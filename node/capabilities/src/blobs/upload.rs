@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use super::backend::Chunks;
 use crate::context::{Context, Reservation};
 
-/// The most that is buffered without a destination, and the most that an upload holds in memory.
+/// The buffer limit while there is no destination, and the maximum memory of an upload.
 const MAX_BUFFER_BYTES: usize = 16 << 20;
 /// With a destination, the guest waits while this much is buffered.
 const WINDOW_BYTES: usize = 256 << 10;
@@ -31,7 +31,7 @@ struct State {
 pub struct Upload {
     body: UploadBody,
     is_body_taken: bool,
-    /// It outlives a dropped upload, only to remove what it has written.
+    /// The task outlives a dropped upload only to remove what it has written.
     task: Option<JoinHandle<Result<(), String>>>,
 }
 
@@ -51,7 +51,7 @@ impl Upload {
         }
     }
 
-    /// Returns the writing end, the first time.
+    /// Returns the writing end; `None` after the first call.
     pub fn take_body(&mut self) -> Option<UploadBody> {
         (!std::mem::replace(&mut self.is_body_taken, true)).then(|| self.body.clone())
     }

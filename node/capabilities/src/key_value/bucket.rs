@@ -10,7 +10,7 @@ use super::{BuiltInStores, Error, MAX_BATCH_KEYS, MAX_KEY_BYTES, Page, Store, Sw
 use crate::context::{Context, MAX_RESULT_BYTES, Reservation, result_too_large};
 use crate::redis::Server;
 
-/// What backs a store.
+/// The backend of a store.
 #[derive(Clone)]
 pub enum Binding {
     /// The built-in store of this name in the pod's namespace.

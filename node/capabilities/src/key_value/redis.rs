@@ -90,7 +90,7 @@ impl Store for RedisStore {
         let mut scan = cmd("SCAN");
         scan.arg(cursor.unwrap_or("0")).arg("COUNT").arg(MAX_BATCH_KEYS);
         let (next, keys): (String, Vec<Vec<u8>>) = self.call(&scan).await?;
-        // Guests cannot name a key that is not text.
+        // Guests cannot address keys that are not UTF-8.
         let keys = keys.into_iter().filter_map(|key| String::from_utf8(key).ok()).collect();
         Ok(Page { keys, next: Some(next).filter(|next| next != "0") })
     }

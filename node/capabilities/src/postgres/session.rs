@@ -86,7 +86,7 @@ pub(super) struct Session {
     pod: Arc<dyn Pod>,
 }
 
-/// A statement under way. Unless it is finished, dropping it closes the session and has the server cancel the statement.
+/// A statement in progress. Dropping it unfinished closes the session and cancels the statement on the server.
 pub(super) struct Running<'a>(Option<&'a Session>);
 
 impl Session {

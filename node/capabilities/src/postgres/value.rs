@@ -25,7 +25,7 @@ pub enum Value {
     Time((u8, u8, u8, u32)),
     /// A date and a time, in UTC.
     Datetime((i32, u8, u8, u8, u8, u8, u32)),
-    /// Seconds since 1970. Only a parameter.
+    /// Seconds since 1970. Used only as a parameter.
     Timestamp(i64),
     Uuid(String),
     Jsonb(Vec<u8>),

@@ -14,7 +14,7 @@ use crate::secret::{self, SecretData};
 
 const DEFAULT_PORT: u16 = 6379;
 
-/// Where a server is, and how to log in to it.
+/// The address and credentials of a server.
 #[derive(Clone)]
 pub struct Server {
     pub(super) host: String,

@@ -92,7 +92,8 @@ impl Session {
         connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 1)?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.execute_batch(SETUP)?;
-        // Readers then do not wait for a writer. If another connection is in the way, it or a later one makes the switch.
+        // In WAL mode readers do not wait for a writer. If the database is busy, the other connection or a later one
+        // switches the mode.
         match connection.execute_batch("PRAGMA journal_mode = WAL") {
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {}
             result => result?,

@@ -55,7 +55,7 @@ async fn statements_reach_no_other_file() {
 #[tokio::test]
 async fn symbolic_links_are_not_followed() {
     let (volume, outside) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    // A closed connection beside an open one leaves a descriptor that SQLite would reuse.
+    // Closing a connection while another is open leaves a descriptor that SQLite would reuse.
     let neighbour = databases(outside.path(), "a.db");
     let (kept, closed) =
         (neighbour.open("db").await.unwrap(), Session::open(&volume_path(outside.path(), "a.db")));

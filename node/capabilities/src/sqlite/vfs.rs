@@ -64,7 +64,7 @@ unsafe extern "C" fn fcntl(descriptor: c_int, command: c_int, argument: *mut c_v
         libc::F_GETLK => libc::F_OFD_GETLK,
         libc::F_SETLK => libc::F_OFD_SETLK,
         libc::F_SETLKW => libc::F_OFD_SETLKW,
-        // SAFETY: the arguments are handed on unchanged.
+        // SAFETY: the arguments are forwarded unchanged.
         _ => return unsafe { libc::fcntl(descriptor, command, argument) },
     };
     // SAFETY: with these commands SQLite passes a writable `flock`. It leaves `l_pid` uninitialised, which must be 0 here.
@@ -83,7 +83,7 @@ unsafe extern "C" fn open(
 ) -> c_int {
     let allowed = ffi::SQLITE_OPEN_MAIN_DB | ffi::SQLITE_OPEN_MAIN_JOURNAL | ffi::SQLITE_OPEN_WAL;
     let base = base();
-    // SAFETY: SQLite passes `szOsFile` writable bytes as `file`, and the other arguments are handed on unchanged.
+    // SAFETY: SQLite passes `szOsFile` writable bytes as `file`, and the other arguments are forwarded unchanged.
     unsafe {
         match (*base).xOpen.filter(|_| !name.is_null() && flags & allowed != 0) {
             Some(open) => open(base, name, file, flags, out_flags),

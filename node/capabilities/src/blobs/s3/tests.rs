@@ -1,5 +1,5 @@
-//! S3 stores against a mock with two of AWS's rules that the server of the end-to-end tests lacks: any key is valid, and
-//! Object Lock takes no upload without a checksum.
+//! S3 stores against a mock with two of AWS's rules that the server of the end-to-end tests lacks: any key is valid,
+//! and Object Lock rejects uploads without a checksum.
 
 use std::sync::Mutex;
 
