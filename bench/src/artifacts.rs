@@ -18,7 +18,7 @@ use crate::process::Server;
 use crate::smoke;
 use crate::workload::{COMPONENT, HELLO, PORT, deployments, pods, push_as};
 
-/// The numbers of applications at which memory is read.
+/// Application counts at which memory is sampled.
 const COUNTS: [usize; 2] = [100, 1000];
 /// Applications that are created before waiting for their pods.
 const BATCH: usize = 50;

@@ -68,7 +68,7 @@ pub(crate) async fn start(
     Ok((child, line.trim().parse()?))
 }
 
-/// Serves until standard input ends, so that it does not outlive who started it. Prints its address first.
+/// Prints its address, then serves until standard input closes, so that it does not outlive its parent.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let component = match args.file {
         Some(file) => std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?,
@@ -77,7 +77,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let host = BaselineHost::new(&component, vec![("POD_NAME".into(), "plain".into())], None)?;
     let listener = TcpListener::bind(args.listen).await?;
     crate::print(&listener.local_addr()?.to_string())?;
-    // In a task, so that it runs where the connections do.
+    // Spawned, so that it runs on the same threads as the connections.
     let serving = if args.reuse {
         let handler = reuse::handler(host);
         let handle = move |request: Request<Incoming>| {
@@ -99,7 +99,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One component, ready to answer.
+/// A compiled and linked component.
 pub(crate) struct BaselineHost {
     engine: Engine,
     component: ProxyPre<State>,
@@ -114,7 +114,7 @@ pub(crate) struct State {
     hooks: Outgoing,
 }
 
-/// Leads what a component sends to another one of this process, if there is one.
+/// Routes a component's outbound requests to another component in this process, if there is one.
 struct Outgoing(Option<Arc<BaselineHost>>);
 
 type Exchange = Box<dyn Future<Output = Result<(), Error>> + Send>;
@@ -156,7 +156,7 @@ impl BaselineHost {
         neighbour: Option<Arc<BaselineHost>>,
     ) -> anyhow::Result<Arc<Self>> {
         let mut pool = PoolingAllocationConfig::new();
-        // As much as a node keeps.
+        // The same amount as a node keeps resident.
         let kept_kib = if PoolingAllocationConfig::is_pagemap_scan_available() { 256 } else { 64 };
         pool.linear_memory_keep_resident(kept_kib * 1024)
             .table_keep_resident(4096)
@@ -203,7 +203,7 @@ impl BaselineHost {
         store
     }
 
-    /// Answers one request by a fresh instance.
+    /// Handles one request with a fresh instance.
     pub(crate) async fn handle<B>(&self, request: Request<B>) -> anyhow::Result<Response<HyperOutgoingBody>>
     where
         B: Body<Data = Bytes> + Send + 'static,
@@ -251,7 +251,7 @@ where
         stream.set_nodelay(true)?;
         let handle = handle.clone();
         connections.spawn(async move {
-            // A client that breaks off is no news to a benchmark.
+            // Client disconnects are expected in a benchmark.
             let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(handle)).await;
         });
     }

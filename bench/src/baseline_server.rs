@@ -31,7 +31,7 @@ use crate::disk::Log;
 use crate::endpoint::Endpoint;
 use crate::process::{Cores, command, directory, first_line};
 
-/// Events that a watcher may be behind.
+/// How many events a watcher may lag behind.
 const WAITING: usize = 1_024;
 
 /// Arguments of `baseline-server`.
@@ -43,7 +43,7 @@ pub(crate) struct Args {
 
 type Body = UnsyncBoxBody<Bytes, std::convert::Infallible>;
 
-/// This program as such a server, and how it is reached.
+/// A running baseline server and its endpoint.
 pub(crate) struct BaselineServer {
     pub(crate) endpoint: Endpoint,
     _process: Child,
@@ -51,7 +51,7 @@ pub(crate) struct BaselineServer {
 }
 
 impl BaselineServer {
-    /// It ends with its standard input, so also when this process is killed.
+    /// The server exits when its standard input closes, so also when this process is killed.
     pub(crate) async fn start(bench: &Bench) -> anyhow::Result<BaselineServer> {
         let own = std::env::current_exe().context("cannot find this program")?;
         let directory = directory(&bench.dir)?;
@@ -98,7 +98,7 @@ impl Service {
         loop {
             let (stream, _) = listener.accept().await?;
             stream.set_nodelay(true)?;
-            // A client that breaks off is no news to a benchmark.
+            // Client disconnects are expected in a benchmark.
             connections.spawn(self.clone().connection(stream, tls.clone()));
         }
     }
@@ -109,7 +109,7 @@ impl Service {
         Ok(http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(handle)).await?)
     }
 
-    /// Of the API as much as the measurement of watches asks for.
+    /// Implements only the part of the API that the watch benchmark needs.
     async fn handle(&self, request: Request<Incoming>) -> anyhow::Result<Response<Body>> {
         let whole = |bytes: Bytes| Full::new(bytes).boxed_unsync();
         let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
@@ -130,7 +130,7 @@ impl Service {
                 event.put_slice(br#"{"type":"ADDED","object":"#);
                 event.put_slice(&object);
                 event.put_slice(b"}\n");
-                // Nobody may watch yet.
+                // There may be no watchers yet.
                 let _ = self.events.send(event.freeze());
                 whole(object)
             }

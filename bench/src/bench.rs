@@ -8,12 +8,12 @@ use anyhow::{Context as _, ensure};
 pub(crate) struct Bench {
     /// The `isopod` binary under test.
     pub(crate) isopod: PathBuf,
-    /// Where clusters keep their data.
+    /// Directory for the clusters' data.
     pub(crate) dir: PathBuf,
 }
 
 impl Bench {
-    /// Finds the binary: `$ISOPOD_BIN`, or `isopod` beside this program.
+    /// Finds the binary: `$ISOPOD_BIN`, or `isopod` next to this program.
     pub(crate) fn new(dir: Option<PathBuf>) -> anyhow::Result<Bench> {
         let isopod = match std::env::var_os("ISOPOD_BIN") {
             Some(path) => PathBuf::from(path),
@@ -28,22 +28,22 @@ impl Bench {
     }
 }
 
-/// The time of all processors since the machine began, in clock ticks (proc_stat(5)).
+/// CPU time of all processors since boot, in clock ticks (proc_stat(5)).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ticks {
     all: u64,
-    /// In which the host of a virtual machine ran something else, though this one had work.
+    /// Steal time: the hypervisor ran something else while this virtual machine was runnable.
     stolen: u64,
 }
 
 impl Ticks {
-    /// Both are 0 where the kernel does not say.
+    /// Both counters are 0 if the kernel does not report them.
     pub(crate) fn now() -> Ticks {
         Ticks::of(&std::fs::read_to_string("/proc/stat").unwrap_or_default())
     }
 
     fn of(stat: &str) -> Ticks {
-        // What comes after the eighth column is part of the first two.
+        // The columns after the eighth are already included in the first two.
         let columns = stat.split_whitespace().skip(1).take(8);
         let ticks: Vec<u64> = columns.map_while(|ticks| ticks.parse().ok()).collect();
         Ticks { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }

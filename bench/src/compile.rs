@@ -24,7 +24,7 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure>> {
     let work = directory(&bench.dir)?;
-    // As a node runs it.
+    // The same settings as on a node.
     let compiler = Compiler {
         program: bench.isopod.clone(),
         verb: "compile-for-node",

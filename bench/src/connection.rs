@@ -1,4 +1,4 @@
-//! One HTTP/1.1 connection to the API over TLS, as a client library would keep it.
+//! One persistent HTTP/1.1 connection to the API over TLS, like a client library's.
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects, and has TLS done before any clock starts.
+    /// Connects and completes the TLS handshake, so that it is not measured.
     pub(crate) async fn open(endpoint: &Endpoint) -> anyhow::Result<Connection> {
         let stream = TcpStream::connect(endpoint.address).await.context("cannot connect to the API")?;
         stream.set_nodelay(true)?;
@@ -34,7 +34,7 @@ impl Connection {
         let tls = TlsConnector::from(endpoint.tls.clone()).connect(name, stream).await;
         let tls = tls.context("TLS handshake with the API failed")?;
         let (sender, driver) = handshake(TokioIo::new(tls)).await?;
-        // Its error comes to whoever waits for an answer.
+        // The request in flight receives the connection's error.
         let driver = tokio::spawn(async move { drop(driver.await) });
         let host = HeaderValue::from_str(&endpoint.address.to_string())?;
         Ok(Connection { sender, host, _driver: AbortOnDropHandle::new(driver) })
@@ -62,7 +62,7 @@ impl Connection {
         Ok(body)
     }
 
-    /// Sends a request that must succeed and lets `take` have each piece of the response as it comes.
+    /// Sends a request that must succeed, and passes each chunk of the response to `take` as it arrives.
     pub(crate) async fn stream(
         &mut self,
         request: ApiRequest,
@@ -81,7 +81,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Creates an object that may be there already.
+    /// Creates an object unless it already exists.
     pub(crate) async fn ensure(&mut self, request: ApiRequest) -> anyhow::Result<()> {
         let what = request.uri().to_string();
         let (status, body) = self.fetch(request).await?;
@@ -91,29 +91,29 @@ impl Connection {
     }
 }
 
-/// GET of JSON.
+/// A GET request for JSON.
 pub(crate) fn get(path: &str) -> ApiRequest {
     request(Method::GET, path, None, String::new())
 }
 
-/// GET in another form.
+/// A GET request with an extra header that selects another format.
 pub(crate) fn get_as(path: &str, header: http::HeaderName, value: &'static str) -> ApiRequest {
     let mut request = get(path);
     request.headers_mut().insert(header, HeaderValue::from_static(value));
     request
 }
 
-/// POST of JSON.
+/// A POST request with a JSON body.
 pub(crate) fn post(path: &str, json: String) -> ApiRequest {
     request(Method::POST, path, Some("application/json"), json)
 }
 
-/// PATCH by merge.
+/// A merge patch request.
 pub(crate) fn merge(path: &str, json: String) -> ApiRequest {
     request(Method::PATCH, path, Some("application/merge-patch+json"), json)
 }
 
-/// DELETE without grace.
+/// A DELETE request with a grace period of 0.
 pub(crate) fn delete(path: &str) -> ApiRequest {
     let options = r#"{"kind":"DeleteOptions","apiVersion":"v1","gracePeriodSeconds":0}"#;
     request(Method::DELETE, path, Some("application/json"), options.into())

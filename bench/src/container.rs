@@ -17,11 +17,11 @@ use isopod_node::runtime::{Container, ContainerSpec, Instances, Runtime, Standar
 use isopod_spec::core::pod::egress::Egress;
 use sha2::{Digest as _, Sha256};
 
-/// Leads every request of a pod to another one.
+/// Routes all outbound requests of a pod to another pod.
 pub(crate) struct Neighbour(pub(crate) Arc<dyn HttpHandler>);
 
 impl Neighbour {
-    /// Leads them nowhere.
+    /// A neighbour that serves no requests.
     pub(crate) fn none() -> Arc<Neighbour> {
         Arc::new(Neighbour(Arc::new(Unavailable)))
     }
@@ -47,7 +47,7 @@ impl Outbound for Neighbour {
     }
 }
 
-/// Answers no request.
+/// A handler that serves no requests.
 struct Unavailable;
 
 impl HttpHandler for Unavailable {
@@ -56,7 +56,7 @@ impl HttpHandler for Unavailable {
     }
 }
 
-/// Starts a component as a pod of one container, whose log is kept in `logs`.
+/// Starts a component as a single-container pod that logs to `logs`.
 pub(crate) async fn start(
     runtime: &Runtime,
     wasm: impl Into<Bytes>,
@@ -107,7 +107,7 @@ pub(crate) async fn request(handler: &dyn HttpHandler, path: &str) -> anyhow::Re
     Ok(())
 }
 
-/// What answers requests to it.
+/// The container's HTTP handler.
 pub(crate) fn handler(container: &Container) -> anyhow::Result<Arc<dyn HttpHandler>> {
     container.handler().context("the component does not handle HTTP")
 }

@@ -18,17 +18,17 @@ use crate::smoke;
 use crate::watch::{Event, Watch};
 use crate::workload::{HELLO, PORT, namespace, pods, push, remove, replicate};
 
-/// Pods of the one node.
+/// Pods on the node.
 const PODS: usize = 10_000;
-/// Files that the cluster may have open: what many systems allow.
+/// The cluster's open file limit, a value that many systems allow.
 const FILES: u32 = 20_000;
-/// They may take so long before it counts as a failure.
+/// Timeout for the pods to start or be removed.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The cluster may still be busy with what just happened for so long.
+/// Pause for background work to finish before measuring.
 const SETTLE: Duration = Duration::from_secs(4);
-/// How long the idle cluster is looked at.
+/// How long the idle cluster is measured.
 const IDLE: Duration = Duration::from_secs(6);
-/// Pods that are asked for the first time, one after the other.
+/// Number of pods whose first request is timed, sequentially.
 const SAMPLE: u32 = 500;
 
 /// Measures one cluster from empty to full.
@@ -38,7 +38,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     push(bench, &server.banner.kubeconfig).await?;
     let mut connection = Connection::open(&endpoint).await?;
     namespace(&mut connection).await?;
-    // By the first pod the component is compiled, and what all pods share is there: it counts for none of them.
+    // A warm-up pod compiles the component and allocates shared state, so that neither counts towards the per-pod cost.
     replicate(&mut connection, &HELLO, 1, TIMEOUT).await?;
     remove(&mut connection, &HELLO, TIMEOUT).await?;
     tokio::time::sleep(smoke::time(SETTLE)).await;
@@ -52,7 +52,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     tokio::time::sleep(smoke::time(IDLE)).await;
     let cpu = server.cpu_time()?.saturating_sub(before).as_secs_f64() / looked.elapsed().as_secs_f64();
     let full = server.resident_mib()?;
-    // The API closes connections that have nothing to do for so long.
+    // A new connection: the API closes those that were idle this long.
     let (first, again) = first_requests(&mut Connection::open(&endpoint).await?).await?;
 
     let killed = Instant::now();
@@ -89,7 +89,7 @@ async fn back(endpoint: &Endpoint) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Milliseconds that the first request to a pod takes, and the second, each over a connection of its own; medians.
+/// Median milliseconds for the first and the second request to a pod, each on a new connection.
 async fn first_requests(connection: &mut Connection) -> anyhow::Result<(f64, f64)> {
     let list: Value =
         serde_json::from_slice(&connection.expect(get(&format!("{}?limit={SAMPLE}", pods()))).await?)?;

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 
-/// How long it is measured.
+/// Duration of the measurement.
 const TIME: Duration = Duration::from_millis(500);
-/// A file as logs are: allocated before it is written.
+/// The file is preallocated, as a write-ahead log is.
 const FILE_BYTES: u64 = 64 << 20;
-/// One small entry of a log.
+/// Size of a small log entry.
 const WRITE_BYTES: usize = 256;
 
-/// A file that grows by entries, each on the disk before the next. It begins anew at its end, and goes when it is dropped.
+/// A log file that syncs every entry. It wraps around at its end, and is deleted on drop.
 pub(crate) struct Log {
     file: File,
     end: u64,
@@ -29,7 +29,7 @@ impl Log {
         Ok(Log { file, end: 0 })
     }
 
-    /// Returns when the entry is on the disk.
+    /// Returns once the entry is synced to disk.
     pub(crate) fn append(&mut self, entry: &[u8]) -> std::io::Result<()> {
         let length = entry.len() as u64;
         let at = if self.end + length > FILE_BYTES { 0 } else { self.end };
@@ -39,7 +39,7 @@ impl Log {
     }
 }
 
-/// Small writes per second, one after the other, each on the disk before the next.
+/// Sequential small writes per second, each synced before the next.
 pub(crate) fn syncs_per_second(dir: &Path) -> anyhow::Result<f64> {
     let mut log = Log::create(dir)?;
     let (started, mut count) = (Instant::now(), 0u64);

@@ -19,7 +19,7 @@ use crate::workload::namespace;
 /// The start of a pod, as a multiple of `docker run`.
 const AIM: f64 = 1.3;
 
-/// Which image, and how often.
+/// Arguments of `docker`.
 #[derive(Arguments)]
 pub(crate) struct Args {
     /// An image with `sleep` that is present in the daemon at $DOCKER_HOST
@@ -30,7 +30,7 @@ pub(crate) struct Args {
     count: u32,
 }
 
-/// Measures both in turn, so that what else the machine does hits both.
+/// Alternates between the two, so that background load affects both equally.
 pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure>> {
     let server = Server::dev(bench, Cores::All).await?;
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
@@ -63,7 +63,7 @@ fn pod(name: &str, image: &str) -> String {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}).to_string()
 }
 
-/// How long `docker run` takes until the container runs; it is removed after that.
+/// Time until `docker run` has started the container, which is then removed.
 async fn by_docker(image: &str) -> anyhow::Result<Duration> {
     let began = Instant::now();
     let id = docker(&["run", "--detach", image, "sleep", "600"]).await?;

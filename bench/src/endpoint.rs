@@ -42,7 +42,7 @@ struct User {
     client_key_data: String,
 }
 
-/// An API server, and the TLS of its administrator. Cheap to clone.
+/// An API server's address and its administrator's TLS configuration. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,

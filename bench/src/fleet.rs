@@ -28,7 +28,7 @@ const BATCH: usize = 250;
 const AFTER_FAILOVER: Duration = Duration::from_secs(45);
 /// One period of Lease renewals.
 const IDLE: Duration = Duration::from_secs(10);
-/// As the manual advises for a large cluster.
+/// The timers that the documentation recommends for a large cluster.
 const TIMERS: [&str; 4] = ["--heartbeat-interval", "100ms", "--election-timeout", "1s"];
 const TIMEOUT: Duration = Duration::from_secs(600);
 

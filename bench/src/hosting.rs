@@ -13,14 +13,14 @@ use crate::pods::{ReadyEvents, warm_cluster};
 use crate::smoke;
 use crate::workload::{HELLO, deployments, service, services};
 
-/// Applications that are measured together.
+/// Applications per measured batch.
 const ROUND: usize = 1000;
 /// Connections that create them.
 const CREATORS: usize = 8;
-/// The cluster may still be busy with what just happened for so long; as long it is looked at then.
+/// Pause for background work to finish, and also the duration of the idle measurement.
 const SETTLE: Duration = Duration::from_secs(3);
 
-/// How many first are to be.
+/// Arguments of `hosting`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Number of applications, in thousands

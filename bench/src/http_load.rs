@@ -17,12 +17,12 @@ use tokio_util::either::Either;
 use crate::latency::Latencies;
 use crate::load::Outcome;
 
-/// Bytes of one response at most; those of hello have about 200.
+/// Maximum response size; the hello sample's responses have about 200 bytes.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-/// How long one response may take.
+/// Timeout for one response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends GET / to `address` over so many connections for so long.
+/// Sends GET / to `address` on the given number of connections for the given time.
 pub(crate) async fn run(
     address: SocketAddr,
     host: &str,
@@ -32,7 +32,7 @@ pub(crate) async fn run(
     run_at(address, host, "/", connections, time).await
 }
 
-/// The same with another path.
+/// Like [`run`], with another path.
 pub(crate) async fn run_at(
     address: SocketAddr,
     host: &str,
@@ -48,7 +48,7 @@ pub(crate) async fn run_at(
     tokio::task::spawn_blocking(load).await?
 }
 
-/// Sends GET / to `address` over a new connection; says how long the response took, without connecting.
+/// Sends GET / to `address` on a new connection. Returns the response time, excluding the connect.
 pub(crate) async fn once(address: SocketAddr) -> anyhow::Result<Duration> {
     let mut stream =
         TcpStream::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
@@ -105,7 +105,8 @@ pub(crate) async fn await_success(target: &Target) -> anyhow::Result<()> {
     }
 }
 
-/// Loads a target for so long. Returns the number of requests, and how far `cpu` advanced for them after the handshakes.
+/// Loads a target for the given time. Returns the number of requests and the increase in `cpu`, excluding the
+/// handshakes.
 pub(crate) fn metered(
     target: &Target,
     connections: usize,
@@ -195,12 +196,12 @@ async fn read(stream: &mut (impl AsyncRead + Unpin), response: &mut Vec<u8>) -> 
     }
 }
 
-/// How much of a response is there.
+/// How much of a response has been received.
 #[derive(Debug, PartialEq, Eq)]
 enum Progress {
     Partial,
     Complete,
-    /// Not 200.
+    /// The status is not 200.
     Failed,
 }
 

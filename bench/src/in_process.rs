@@ -18,12 +18,12 @@ use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
 use crate::{process, smoke, workload};
 
-/// Many and short, so that all meet the machine at the same speeds.
+/// Many short rounds, so that drift in the machine's speed affects all contenders equally.
 const ROUNDS: usize = 21;
 const REQUESTS: usize = 500;
-/// As many as an ordinary pod has.
+/// Number of environment variables, typical of a pod.
 const ENV: usize = 20;
-/// As the annotation `isopod.dev/instance-requests: "1000"` has it.
+/// Equivalent to the annotation `isopod.dev/instance-requests: "1000"`.
 const REUSE: Reuse = Reuse { requests: 1000, at_a_time: 1, idle: Duration::from_secs(60) };
 const BASELINE: &str = "wasmtime";
 
@@ -38,13 +38,13 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     measured.await?
 }
 
-/// Answers one request.
+/// A request handler under test.
 enum Contender {
     Plain(Arc<BaselineHost>),
     Node(Pod),
 }
 
-/// A container that runs while this is there.
+/// A container that runs until this is dropped.
 struct Pod {
     handler: Arc<dyn HttpHandler>,
     _container: Container,
@@ -87,7 +87,7 @@ impl Node<'_> {
         Ok(Pod { handler: handler(&container)?, _container: container })
     }
 
-    /// A component by itself, and one that asks it first.
+    /// Starts a backend component, and a frontend that calls it.
     async fn pair(&self, env: &[(String, String)], instances: Instances) -> anyhow::Result<[Contender; 2]> {
         let back = self.start("back", workload::GREETER, env, instances, Neighbour::none()).await?;
         let neighbour = Arc::new(Neighbour(back.handler.clone()));
@@ -121,8 +121,8 @@ async fn measure(directory: &Path) -> anyhow::Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// How much longer a component takes that asks another one first. That includes all that the other does: a fresh instance reads
-/// its whole environment, for which the host calls its allocator twice for each variable.
+/// The extra latency of a component that calls another. This includes all the callee's work: a fresh instance reads its
+/// whole environment, for which the host calls its allocator twice per variable.
 async fn call(node: &Node<'_>, env: &[(String, String)]) -> anyhow::Result<[Figure; 2]> {
     let plain_back = BaselineHost::new(workload::GREETER, env.to_vec(), None)?;
     let plain_front = BaselineHost::new(workload::GREETER, with_backend(env), Some(plain_back.clone()))?;
@@ -143,7 +143,7 @@ async fn call(node: &Node<'_>, env: &[(String, String)]) -> anyhow::Result<[Figu
     ])
 }
 
-/// What a request to each takes, in microseconds.
+/// The median request latency of each contender, in microseconds.
 async fn medians<const N: usize>(contenders: [Contender; N]) -> anyhow::Result<[f64; N]> {
     let mut times = [const { Vec::new() }; N];
     for _ in 0..smoke::count(ROUNDS) {

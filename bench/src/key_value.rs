@@ -1,4 +1,5 @@
-//! Key-value calls of a guest: the built-in store beside Redis with `appendfsync always`, and API writes meanwhile.
+//! Key-value calls of a guest: the built-in store compared with Redis with `appendfsync always`, and concurrent API
+//! writes.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -24,13 +25,13 @@ use crate::workload::{App, NAMESPACE, PORT, deployments, namespace, pods, push_a
 const GUEST: &[u8] = include_bytes!("../guests/spin2.wasm");
 const APP: App = App { name: "kv", image: "registry.local/kv:bench", reused: true, env: &[] };
 const CALLERS: usize = 64;
-/// Both stores take turns, and the median counts.
+/// Rounds per store, alternating; the median is reported.
 const TURNS: usize = 3;
 const TURN: Duration = Duration::from_millis(600);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(50);
 const REDIS: &str = "Redis, appendfsync always";
-/// The least share of Redis' rate, and the most that API writes may slow down.
+/// The minimum fraction of Redis' rate, and the maximum slowdown of API writes.
 const RATE_AIM: f64 = 0.7;
 const API_AIM: f64 = 2.0;
 
@@ -133,7 +134,7 @@ async fn deploy(connection: &mut Connection, redis: SocketAddr) -> anyhow::Resul
     tokio::time::timeout(START_TIMEOUT, ready).await.context("the pod did not become ready")?
 }
 
-/// The latencies of one client that changes an object again and again for one turn.
+/// The latencies of one client that repeatedly updates an object for one round.
 async fn api_writes(endpoint: &Endpoint) -> anyhow::Result<Latencies> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default");
     let mut connection = Connection::open(endpoint).await?;

@@ -18,15 +18,15 @@ use crate::workload::{App, HELLO, PORT, namespace, pod_address, push_as, replica
 
 const APP: App = App { name: "template", image: "registry.local/template:bench", ..HELLO };
 const CONNECTIONS: usize = 8;
-/// Rounds of each server, after one for warming up; the median counts.
+/// Rounds per server, after one warm-up round; the median is reported.
 const ROUNDS: usize = 7;
 const ROUND: Duration = Duration::from_millis(500);
 /// The pause before the memory of an idle node is read.
 const SETTLE: Duration = Duration::from_secs(1);
-/// The time between two readings of the memory under load.
+/// Interval between memory samples under load.
 const SAMPLE: Duration = Duration::from_millis(100);
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The least share of the baseline's throughput.
+/// The minimum fraction of the baseline's throughput.
 const AIM: f64 = 1.0;
 const BASELINE: &str = "wasmtime";
 

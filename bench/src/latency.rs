@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Durations in order.
+/// Sorted durations.
 pub(crate) struct Latencies(Vec<Duration>);
 
 impl Latencies {
@@ -11,17 +11,17 @@ impl Latencies {
         Latencies(durations)
     }
 
-    /// The longest, in milliseconds.
+    /// The maximum, in milliseconds.
     pub(crate) fn max_ms(&self) -> f64 {
         self.percentile_ms(100)
     }
 
-    /// The time that half of them took at most, in milliseconds.
+    /// The median, in milliseconds.
     pub(crate) fn p50_ms(&self) -> f64 {
         self.percentile_ms(50)
     }
 
-    /// The time that 99 of 100 took at most, in milliseconds.
+    /// The 99th percentile, in milliseconds.
     pub(crate) fn p99_ms(&self) -> f64 {
         self.percentile_ms(99)
     }

@@ -65,7 +65,7 @@ static SCENARIOS: [Scenario; 23] = [
 ];
 const REUSED: Instances =
     Instances::Reused(Reuse { requests: 1000, at_a_time: 1, idle: Duration::from_secs(60) });
-/// Between two requests to the quiet pod.
+/// Pause between requests to the quiet pod.
 const PAUSE: Duration = Duration::from_micros(500);
 /// The quiet pod's p99, as a multiple of its p99 on a calm node.
 const AIM: f64 = 3.0;

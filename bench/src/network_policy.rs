@@ -26,7 +26,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const BACK: App = App { name: "back", image: "registry.local/greeter:bench", reused: true, ..HELLO };
 const FRONT: App = App { name: "front", env: &[("BACKEND", "back:8080")], ..BACK };
 
-/// Two clusters on the same core, loaded in turns.
+/// Loads two clusters on the same core alternately.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let (plain, without) = Box::pin(cluster(bench, 0)).await?;
     let (guarded, with) = Box::pin(cluster(bench, smoke::count(POLICIES))).await?;
@@ -51,7 +51,7 @@ async fn load(address: SocketAddr) -> anyhow::Result<f64> {
     Ok(http_load::run(address, "bench", smoke::count(CONNECTIONS), smoke::time(ROUND)).await?.per_second)
 }
 
-/// A cluster with so many policies, and the addresses of the Services `back` and `front`.
+/// Starts a cluster with `policies` policies. Returns it with the addresses of the Services `back` and `front`.
 async fn cluster(bench: &Bench, policies: usize) -> anyhow::Result<(Server, [SocketAddr; 2])> {
     let server = match policies {
         0 => Server::dev(bench, Cores::First).await?,

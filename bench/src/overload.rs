@@ -18,33 +18,33 @@ use crate::process::Server;
 use crate::smoke;
 use crate::workload::{NAMESPACE, namespace};
 
-/// Connections at which a member does about as much as it can.
+/// Number of connections that roughly saturates a member.
 const PEAK: usize = 64;
 const BASELINE: &str = "64 connections";
 /// Ten times that.
 const FLOOD: usize = 10 * PEAK;
-/// Callers who flood.
+/// Number of identities that send the flood.
 const CALLERS: usize = 10;
 /// How long each load lasts.
 const TIME: Duration = Duration::from_millis(1500);
-/// The loads in their order, in which a store that grows and a machine that slows down favour neither.
+/// The order of the loads, symmetric so that store growth and machine slowdown favour neither.
 const ROUNDS: [usize; 4] = [PEAK, FLOOD, FLOOD, PEAK];
-/// What is left of the peak should be at least this part of it.
+/// The minimum throughput under flood, as a fraction of the peak.
 const AIM: f64 = 0.8;
 
-/// Seats for as many requests of these callers as the peak has, so that half of the flood finds the queues full.
+/// Gives these callers as many seats as the peak has requests, so that half of the flood finds the queues full.
 const LOW_LIMITS: [&str; 2] = ["--max-requests-inflight=256", "--max-mutating-requests-inflight=256"];
-/// What `Retry-After` says, and what client libraries wait.
+/// The value of `Retry-After`, which client libraries honour.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What the flood does.
+/// The requests that the flood sends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Workload {
     Creates,
     Lists,
 }
 
-/// What the loads of one size came to.
+/// Accumulated results for one load size.
 #[derive(Default)]
 struct Outcome {
     time: Duration,
@@ -54,7 +54,7 @@ struct Outcome {
     health: Vec<Duration>,
 }
 
-/// Measures a member that has room for the flood to wait, then one that turns much of it away.
+/// Measures a member whose queues can hold the flood, then one that rejects much of it.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for (case, what, flags, pause) in [
@@ -69,7 +69,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// `pause` is how long those wait who were rejected.
+/// `pause` is the delay before a rejected client retries.
 async fn measure(server: Server, case: &str, what: Workload, pause: Duration) -> anyhow::Result<Vec<Figure>> {
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     let mut connection = Connection::open(&endpoint).await?;
@@ -98,7 +98,7 @@ async fn measure(server: Server, case: &str, what: Workload, pause: Duration) ->
     ])
 }
 
-/// The namespace, what is read in it, and the right of its service accounts to do everything.
+/// Creates the namespace and the objects to read, and grants its service accounts all permissions.
 async fn prepare(connection: &mut Connection) -> anyhow::Result<()> {
     namespace(connection).await?;
     let binding = json!({
@@ -124,7 +124,7 @@ async fn prepare(connection: &mut Connection) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// So many connections of [`CALLERS`] callers who ask again at once, one of another caller, and one of a health check.
+/// Runs `connections` closed-loop clients as [`CALLERS`] identities, plus one well-behaved client and one health check.
 async fn load(
     endpoint: &Endpoint,
     what: Workload,
@@ -178,7 +178,7 @@ async fn load(
     Ok(())
 }
 
-/// Asks until it is told to stop; how long the responses took, and how often it was rejected.
+/// Sends requests until `stop` is set. Returns the latencies of successful requests and the number of rejections.
 async fn send_until_stopped(
     mut connection: Connection,
     caller: String,

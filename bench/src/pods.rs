@@ -19,18 +19,18 @@ use crate::smoke;
 use crate::watch::{Event, Watch, version_of};
 use crate::workload::{namespace, pod, pods, push};
 
-/// Pods that are started one after the other.
+/// Number of pods started sequentially.
 const COUNT: usize = 200;
-/// Connections that create pods at a rate, in turn, and as many that delete them.
+/// Number of connections that create pods at a fixed rate, round-robin; as many delete them.
 const CREATORS: u32 = 8;
-/// One pod at most, the first with its compilation.
+/// Timeout for one pod, including compilation for the first.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pods that come at a rate.
+/// A load of pods created at a fixed rate.
 struct Rate {
     per_second: u32,
     count: usize,
-    /// What it should take at most, in milliseconds: half of them, and 99 of 100.
+    /// Target p50 and p99, in milliseconds.
     aims: Option<(f64, f64)>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn warm_cluster(bench: &Bench) -> anyhow::Result<(Server, Endpo
     Ok((server, endpoint, ready_events))
 }
 
-/// Pods one after the other, then at rates. Each is deleted once it is ready.
+/// Starts pods sequentially, then at fixed rates. Each is deleted once it is ready.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let (server, endpoint, mut ready_events) = warm_cluster(bench).await?;
     let mut connection = Connection::open(&endpoint).await?;
@@ -101,7 +101,7 @@ fn latencies(load: &str, durations: Vec<Duration>, aims: Option<(f64, f64)>) -> 
     }
 }
 
-/// Creates one pod, waits until it is ready, deletes it; says how long it took to be ready.
+/// Creates one pod, waits until it is ready, and deletes it. Returns the time to readiness.
 pub(crate) async fn start(
     connection: &mut Connection,
     ready_events: &mut ReadyEvents,
@@ -119,8 +119,8 @@ pub(crate) async fn start(
     }
 }
 
-/// Creates pods at a rate, over a few connections in turn. Returns how long each took,
-/// and how many became ready per second from the first to the last.
+/// Creates pods at a fixed rate, round-robin over a few connections. Returns each pod's latency, and the overall number
+/// that became ready per second.
 async fn paced(
     endpoint: &Endpoint,
     ready_events: &mut ReadyEvents,
@@ -162,7 +162,7 @@ async fn paced(
     Ok((ready.into_iter().filter_map(duration).collect(), per_second))
 }
 
-/// Creates these pods, one at each tick, and says when each was asked for.
+/// Creates these pods, one per tick, and returns when each request was sent.
 async fn create(
     mut connection: Connection,
     mut pace: Interval,
@@ -189,14 +189,14 @@ async fn remove(
     Ok(())
 }
 
-/// Pods that have become ready, and when that was seen.
+/// A stream of pods that became ready, with the time each event arrived.
 pub(crate) struct ReadyEvents {
     seen: mpsc::Receiver<(String, Instant)>,
     watcher: AbortOnDropHandle<anyhow::Result<()>>,
 }
 
 impl ReadyEvents {
-    /// Of those created from now on.
+    /// Watches pods created from now on.
     pub(crate) async fn watch(
         endpoint: &Endpoint,
         connection: &mut Connection,

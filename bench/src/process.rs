@@ -14,13 +14,13 @@ use tokio::process::{Child, ChildStdout, Command};
 
 use crate::bench::Bench;
 
-/// How long a process may take until it says that it is ready.
+/// Timeout for a process to report readiness.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The program of util-linux that pins a process to cores.
 const TASKSET: &str = "taskset";
-/// Its program that limits one.
+/// The util-linux program that sets a process's resource limits.
 const PRLIMIT: &str = "prlimit";
-/// A cluster on free ports, with addresses of its own.
+/// Arguments for a cluster on free ports, with its own address ranges.
 const DEV: [&str; 11] = [
     "dev",
     "-o",
@@ -35,18 +35,17 @@ const DEV: [&str; 11] = [
     "127.25.0.0/16",
 ];
 
-/// A member of the control plane on free ports.
+/// Arguments for a control plane member on free ports.
 const MEMBER: [&str; 8] =
     ["server", "--init", "-o", "json", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"];
 
-/// Where a process may run.
+/// The cores that a process may run on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cores {
-    /// On all of them.
     All,
-    /// On the first only, so that what asks it has the others.
+    /// Only the first core, leaving the others to the load generator.
     First,
-    /// On all but the first.
+    /// All but the first core.
     Others,
 }
 
@@ -54,7 +53,7 @@ pub(crate) enum Cores {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Banner {
-    /// Milliseconds from the start of its work to readiness.
+    /// Milliseconds from startup to readiness.
     pub(crate) ready_ms: u64,
     pub(crate) kubeconfig: std::path::PathBuf,
     /// URL of the ingress address; a member without a node has none.
@@ -79,7 +78,7 @@ impl Memory {
     }
 }
 
-/// A running cluster or member. Its process ends with this, and its directory is removed.
+/// A running cluster or member. Dropping it kills the process and removes its directory.
 pub(crate) struct Server {
     child: Child,
     pub(crate) banner: Banner,
@@ -94,23 +93,23 @@ impl Server {
         Server::start(bench, command(&bench.isopod, cores), &DEV).await
     }
 
-    /// The same with further flags.
+    /// `isopod dev` with extra flags.
     pub(crate) async fn dev_with(bench: &Bench, cores: Cores, flags: &[&str]) -> anyhow::Result<Server> {
         Server::start(bench, command(&bench.isopod, cores), &[&DEV, flags].concat()).await
     }
 
-    /// The same with other address ranges, to run next to that one.
+    /// `isopod dev` with different address ranges, to run alongside the first.
     pub(crate) async fn second_dev(bench: &Bench, cores: Cores) -> anyhow::Result<Server> {
         let args = DEV.map(|arg| arg.replace("127.24.", "127.26.").replace("127.25.", "127.27."));
         Server::start(bench, command(&bench.isopod, cores), &args.each_ref().map(String::as_str)).await
     }
 
-    /// The same, with so many open files at most.
+    /// `isopod dev` with a limit on open files.
     pub(crate) async fn dev_with_file_limit(bench: &Bench, files: u32) -> anyhow::Result<Server> {
         Server::start(bench, with_file_limit(bench, files), &DEV).await
     }
 
-    /// The same with further flags.
+    /// `isopod dev` with a limit on open files and extra flags.
     pub(crate) async fn dev_limited_with(
         bench: &Bench,
         files: u32,
@@ -119,7 +118,7 @@ impl Server {
         Server::start(bench, with_file_limit(bench, files), &[&DEV, flags].concat()).await
     }
 
-    /// Kills such a cluster, and starts it again with the directory that it has.
+    /// Kills a cluster with a file limit, and restarts it on the same directory.
     pub(crate) async fn restart_dev(mut self, bench: &Bench, files: u32) -> anyhow::Result<Server> {
         self.child.kill().await.context("cannot kill isopod")?;
         Server::start_in(self.directory, with_file_limit(bench, files), &DEV).await
@@ -130,7 +129,7 @@ impl Server {
         Server::member_with(bench, &[]).await
     }
 
-    /// The same with further flags.
+    /// `isopod server` with extra flags.
     pub(crate) async fn member_with(bench: &Bench, flags: &[&str]) -> anyhow::Result<Server> {
         Server::start(bench, command(&bench.isopod, Cores::All), &[&MEMBER, flags].concat()).await
     }
@@ -146,7 +145,7 @@ impl Server {
         Server::start(bench, command(&bench.isopod, Cores::All), &args).await
     }
 
-    /// Kills a member, and starts it again with the directory that it has.
+    /// Kills a member, and restarts it on the same directory.
     pub(crate) async fn restart_member(mut self, bench: &Bench) -> anyhow::Result<Server> {
         self.child.kill().await.context("cannot kill isopod")?;
         Server::start_in(self.directory, command(&bench.isopod, Cores::All), &MEMBER).await
@@ -178,32 +177,30 @@ impl Server {
         Ok(Memory { resident_mib: self.resident_mib()?, anonymous_mib: memory_mib(self.id()?, "RssAnon:")? })
     }
 
-    /// The most resident memory that it had so far, in MiB.
+    /// Peak resident memory, in MiB.
     pub(crate) fn peak_mib(&self) -> anyhow::Result<f64> {
         memory_mib(self.id()?, "VmHWM:")
     }
 
-    /// How many open descriptors it has.
+    /// Number of open file descriptors.
     pub(crate) fn descriptors(&self) -> anyhow::Result<usize> {
         Ok(std::fs::read_dir(format!("/proc/{}/fd", self.id()?))?.count())
     }
 
-    /// How many threads it has.
     pub(crate) fn threads(&self) -> anyhow::Result<usize> {
         Ok(std::fs::read_dir(format!("/proc/{}/task", self.id()?))?.count())
     }
 
-    /// Time that its threads have run so far.
     pub(crate) fn cpu_time(&self) -> anyhow::Result<Duration> {
         cpu_time(self.id()?)
     }
 
-    /// Ends the process and waits until it is gone.
+    /// Stops the process and waits for it to exit.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         self.child.kill().await.context("cannot kill isopod")
     }
 
-    /// The number of its process.
+    /// The process ID.
     pub(crate) fn id(&self) -> anyhow::Result<u32> {
         self.child.id().context("isopod has exited")
     }
@@ -227,14 +224,14 @@ fn memory_mib(process: u32, field: &'static str) -> anyhow::Result<f64> {
     Ok(kib / 1024.0)
 }
 
-/// Time that the threads of a process have run so far.
+/// Total CPU time of a process.
 pub(crate) fn cpu_time(process: u32) -> anyhow::Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
     let ticks = cpu_ticks(&stat).context("/proc/PID/stat has an unexpected format")?;
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
-/// The same to the nanosecond, for a process whose threads do not end meanwhile.
+/// CPU time with nanosecond precision. Valid only if none of the process's threads exits meanwhile.
 pub(crate) fn run_time(process: u32) -> anyhow::Result<Duration> {
     let threads = std::fs::read_dir(format!("/proc/{process}/task"))?.flatten();
     let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("schedstat")).ok());
@@ -264,7 +261,7 @@ pub(crate) fn command(program: &Path, cores: Cores) -> Command {
     command
 }
 
-/// Whether servers can be kept off the cores of those who ask them.
+/// Whether servers and load generators can be pinned to separate cores.
 pub(crate) fn can_pin() -> bool {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut probe = std::process::Command::new(TASKSET);
@@ -292,7 +289,7 @@ pub(crate) async fn first_line(child: &mut Child) -> anyhow::Result<String> {
     }
 }
 
-/// User and system time of `/proc/PID/stat`, in clock ticks. The name before them may hold blanks and parentheses.
+/// User plus system time from `/proc/PID/stat`, in clock ticks. The preceding name may contain spaces and parentheses.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;

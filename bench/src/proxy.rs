@@ -25,14 +25,14 @@ use crate::workload::{App, HELLO, NAMESPACE, PORT, deploy, ingress, ingresses, n
 use crate::{baseline_host, smoke};
 
 const CONNECTIONS: usize = 64;
-/// Rounds of each server, in turn; the median is taken.
+/// Rounds per server, alternating; the median is reported.
 const ROUNDS: usize = 9;
 const ROUND: Duration = Duration::from_millis(400);
-/// The backend by HTTP and HTTPS, and the two Wasm applications.
+/// Host names of the backend over HTTP and HTTPS, and of the two Wasm applications.
 const HOSTS: [&str; 4] = ["plain.bench.test", "tls.bench.test", "hello.bench.test", "kept.bench.test"];
 const REUSED: App = App { name: "kept", reused: true, ..HELLO };
 
-/// What is loaded, and the processes whose CPU time counts.
+/// A load target, and the processes whose CPU time is measured.
 struct Contender {
     target: Target,
     processes: Vec<u32>,
@@ -97,7 +97,7 @@ fn client_config(authority_pem: &str) -> anyhow::Result<Arc<ClientConfig>> {
     Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
 }
 
-/// Creates an Ingress for each of [`HOSTS`], and what it leads to.
+/// Creates an Ingress and its backend for each of [`HOSTS`].
 async fn publish(bench: &Bench, server: &Server, backend: SocketAddr, pem: [&str; 2]) -> anyhow::Result<()> {
     push(bench, &server.banner.kubeconfig).await?;
     let mut api = Connection::open(&Endpoint::read(&server.banner.kubeconfig)?).await?;
@@ -129,7 +129,7 @@ async fn publish(bench: &Bench, server: &Server, backend: SocketAddr, pem: [&str
     Ok(())
 }
 
-/// Loads them in turn, and returns each one's requests per second of CPU time.
+/// Loads the contenders alternately, and returns each one's requests per second of CPU time.
 async fn alternate<const N: usize>(contenders: [Contender; N]) -> anyhow::Result<[f64; N]> {
     let mut rates = [const { Vec::new() }; N];
     for Contender { target, .. } in &contenders {

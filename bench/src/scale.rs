@@ -17,15 +17,15 @@ use crate::process::Server;
 use crate::smoke;
 use crate::workload::{NAMESPACE, namespace};
 
-/// Objects with which a member is started again.
+/// Number of objects in the restart measurement.
 const SOME: usize = 10_000;
-/// Objects among which is selected.
+/// Number of objects in the label selector measurement.
 const ALL: usize = 100_000;
-/// So many of them have one label's value in common.
+/// Number of objects that share a label value.
 const ALIKE: usize = 100;
-/// How often each list is asked for.
+/// Requests per list.
 const RUNS: usize = 20;
-/// How long a member may take to be ready at all.
+/// Timeout for a member to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Measures everything on one member with a new directory.
@@ -72,7 +72,7 @@ fn maps() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/configmaps")
 }
 
-/// Creates the objects of these numbers.
+/// Creates the objects with these indices.
 async fn fill(endpoint: &Endpoint, numbers: std::ops::Range<usize>) -> anyhow::Result<()> {
     let first = numbers.start;
     let make = move |index: usize| {

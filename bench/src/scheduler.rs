@@ -19,21 +19,21 @@ use crate::workload::{NAMESPACE, namespace, pods};
 
 /// Connections over which pods are created.
 const CONNECTIONS: usize = 64;
-/// Pods that are created one after the other.
+/// Number of pods created sequentially.
 const SINGLES: usize = 100;
-/// No measurement takes longer.
+/// Timeout for each measurement.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How the pods of a measurement stand to each other.
+/// The scheduling constraints of the pods.
 #[derive(Debug, Clone, Copy)]
 enum Rules {
-    /// They ask for cpu and memory.
+    /// CPU and memory requests only.
     Plain,
-    /// Besides, no two may be on one node.
+    /// Also at most one pod per node.
     AntiAffinity,
 }
 
-/// Measures each load on a member of its own.
+/// Measures each load on a new member.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let small = Cluster::start(bench, 20).await?;
     let mut figures = vec![small.single().await.context("single pods")?];
@@ -63,7 +63,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// A member, and nodes that nobody runs: they are Ready, as their objects say, for longer than a measurement takes.
+/// A member with Node objects but no running nodes. They stay Ready for longer than a measurement takes.
 struct Cluster {
     server: Server,
     endpoint: Endpoint,
@@ -86,7 +86,7 @@ impl Cluster {
         Ok(Cluster { server, endpoint })
     }
 
-    /// From sending the create of one pod until it is seen bound; nothing else is under way.
+    /// Time from creating one pod to observing its binding, on an otherwise idle cluster.
     async fn single(&self) -> anyhow::Result<Figure> {
         let mut connection = Connection::open(&self.endpoint).await?;
         let mut bound = Seen::watch(&self.endpoint, &mut connection).await?;
@@ -102,7 +102,7 @@ impl Cluster {
         Ok(figure.aim(5.0))
     }
 
-    /// Creates so many pods as fast as it goes; how many are bound per second, from the first create on.
+    /// Creates `count` pods as fast as possible. Returns bindings per second, counted from the first create.
     async fn bind(&self, count: usize, rules: Rules) -> anyhow::Result<f64> {
         let mut connection = Connection::open(&self.endpoint).await?;
         let mut bound = Seen::watch(&self.endpoint, &mut connection).await?;
@@ -116,7 +116,7 @@ impl Cluster {
         Ok(count as f64 / started.elapsed().as_secs_f64())
     }
 
-    /// From sending a Deployment until all its pods are seen.
+    /// Time from creating a Deployment to observing all its pods.
     async fn deploy(&self, replicas: usize) -> anyhow::Result<Duration> {
         let mut connection = Connection::open(&self.endpoint).await?;
         let mut created = Seen::watch(&self.endpoint, &mut connection).await?;
@@ -137,7 +137,7 @@ impl Cluster {
     }
 }
 
-/// What a watcher of the namespace's pods sees from now on.
+/// A watch of the namespace's pods, starting at the current revision.
 struct Seen(Watch);
 
 impl Seen {
@@ -147,7 +147,7 @@ impl Seen {
         Ok(Seen(Watch::open(endpoint, &path).await?))
     }
 
-    /// Waits until so many events are of the wanted kind.
+    /// Waits until `count` events have matched `is_wanted`.
     async fn until(&mut self, is_wanted: fn(&str) -> bool, count: usize) -> anyhow::Result<()> {
         let seen = async {
             let mut seen = 0;
@@ -164,7 +164,7 @@ impl Seen {
     }
 }
 
-/// Nobody changes a pod once it is bound, so each is seen so once.
+/// Bound pods are never updated here, so each pod matches once.
 fn is_bound(event: &str) -> bool {
     event.contains(r#""nodeName":""#)
 }

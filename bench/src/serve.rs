@@ -24,31 +24,31 @@ const REPLICAS: usize = 3;
 const CONNECTIONS: usize = 32;
 /// Rounds of each server; the median is taken.
 const ROUNDS: usize = 11;
-/// One round: short, as a shared machine changes its speed from second to second, and all are to meet the same.
+/// Duration of a round. Short, so that a shared machine's changing speed affects all servers equally.
 const ROUND: Duration = Duration::from_millis(200);
-/// What comes before the first.
+/// Duration of the load before the first round.
 const WARM_UP: Duration = Duration::from_millis(200);
-/// What must be reached of the baseline host: through a Service, by a pod itself, and by one with reused instances.
+/// Minimum fractions of the baseline's throughput: through a Service, directly to a pod, and with reused instances.
 const AIMS: [f64; 3] = [0.8, 0.95, 0.9];
-/// Connections of a load that fills the node, and how often and for how long it comes.
+/// The load that saturates the node: connections, rounds, and duration of a round.
 const FLOOD: (usize, usize, Duration) = (256, 3, Duration::from_millis(600));
-/// Between two requests to a quiet pod.
+/// Pause between requests to a quiet pod.
 const PAUSE: Duration = Duration::from_millis(2);
 /// The quiet pod's p99, as a multiple of its p99 on a calm node.
 const QUIET_AIM: f64 = 3.0;
 const BASELINE: &str = "wasmtime";
 
-/// The hello sample with instances that are kept.
+/// The hello sample with reused instances.
 const REUSED: App = App { name: "kept", reused: true, ..HELLO };
-/// Answers by itself.
+/// Responds without calling a backend.
 const BACK: App = App { name: "back", image: "registry.local/greeter:bench", ..HELLO };
-/// The same component: it asks the other one first.
+/// The same component, configured to call `BACK` first.
 const FRONT: App = App { name: "front", env: &[("BACKEND", "back:8080")], ..BACK };
-/// Both with instances that are kept.
+/// The same pair with reused instances.
 const REUSED_BACK: App = App { name: "kept-back", reused: true, ..BACK };
 const REUSED_FRONT: App = App { name: "kept-front", env: &[("BACKEND", "kept-back:8080")], ..REUSED_BACK };
 
-/// One server, under the name that it is asked by.
+/// A server under test, with the host name to send.
 struct Contender {
     address: SocketAddr,
     host: String,
@@ -106,7 +106,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Loads `busy` fully, in rounds with and without a few requests to `quiet`.
+/// Saturates `busy`, in rounds with and without a few requests to `quiet`.
 async fn flood(how: &str, busy: &Contender, quiet: &Contender) -> anyhow::Result<[Figure; 2]> {
     let (connections, rounds, time) = (FLOOD.0, smoke::count(FLOOD.1), smoke::time(FLOOD.2));
     let [mut alone, mut together, mut calm, mut flooded] = [const { Vec::new() }; 4];
@@ -124,7 +124,7 @@ async fn flood(how: &str, busy: &Contender, quiet: &Contender) -> anyhow::Result
     Ok([latency.baseline("calm", median(calm)).aim_ratio(QUIET_AIM), rate.baseline("alone", median(alone))])
 }
 
-/// Loads them one after the other, again and again.
+/// Loads the contenders alternately, for several rounds.
 async fn alternate<const N: usize>(
     mut contenders: [Contender; N],
     connections: usize,
@@ -156,13 +156,13 @@ impl Contender {
         Contender::new(address, address.to_string())
     }
 
-    /// Pods behind a Service, at its address.
+    /// Deploys pods behind a Service, and targets the Service's address.
     async fn service(connection: &mut Connection, app: &App) -> anyhow::Result<Contender> {
         let address = deploy(connection, app, REPLICAS).await?;
         Ok(Contender::new(format!("{address}:{PORT}").parse()?, format!("{}.{NAMESPACE}", app.name)))
     }
 
-    /// One of these pods, at its own address.
+    /// Targets one pod of `app` directly.
     async fn pod(connection: &mut Connection, app: &App) -> anyhow::Result<Contender> {
         let address = pod_address(connection, app).await?;
         Ok(Contender::new(SocketAddr::new(address, PORT), address.to_string()))
@@ -173,7 +173,7 @@ impl Contender {
         outcome.with_context(|| format!("load on {} ({})", self.host, self.address))
     }
 
-    /// Asks it over one new connection after the other, for so long.
+    /// Sends sequential requests for `time`, each on a new connection.
     async fn probe(&self, time: Duration) -> anyhow::Result<Latencies> {
         let (begin, mut waits) = (Instant::now(), Vec::new());
         while begin.elapsed() < time {

@@ -12,19 +12,19 @@ use crate::process::{Cores, Server};
 use crate::smoke;
 use crate::workload::{HELLO, NAMESPACE, namespace, push, remove, replicate};
 
-/// Pods that come and go together.
+/// Pods created and deleted per round.
 const PODS: usize = 2_000;
-/// Caches and pools have their size after so many. What is usage then goes up and down by a tenth, so the median of the first
-/// half of the other rounds stands beside that of the second.
+/// Warm-up rounds, after which caches and pools have reached their size. Usage then varies by a tenth, so the medians
+/// of the first and second half of the remaining rounds are compared.
 const WARM: usize = 2;
-/// They may take so long to come, and to go.
+/// Timeout for the pods to start, and to be removed.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// What is only slow to go is gone by then.
+/// Pause for delayed clean-up to finish.
 const SETTLE: Duration = Duration::from_secs(15);
-/// What a cluster may have more in the end than when it was warm.
+/// The maximum ratio of final usage to usage after warm-up.
 const SLACK: f64 = 1.05;
 
-/// How long it lasts.
+/// Arguments of `soak`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Number of rounds; each takes about 20 seconds
@@ -32,7 +32,7 @@ pub(crate) struct Args {
     rounds: u8,
 }
 
-/// What a cluster has while it has no pods.
+/// Resource usage of a cluster without pods.
 struct Usage {
     memory_mib: f64,
     descriptors: f64,
@@ -53,7 +53,7 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
     for round in 1..=count {
         replicate(&mut connection, &HELLO, smoke::count(PODS), TIMEOUT).await?;
         remove(&mut connection, &HELLO, TIMEOUT).await?;
-        // Events stay for an hour, as they should: what is looked for is what else does.
+        // Events are retained for an hour by design. Delete them, so that they do not look like a leak.
         connection.expect(delete(&events)).await?;
         tokio::time::sleep(smoke::time(SETTLE)).await;
         let usage = usage(&server, &mut connection).await?;

@@ -13,18 +13,18 @@ use crate::latency::Latencies;
 use crate::process::{Cores, Server, command, directory};
 use crate::smoke;
 
-/// How often each start is measured.
+/// Measurements per kind of start.
 const RUNS: usize = 5;
-/// One demo at most.
+/// Timeout for one demo.
 const DEMO_TIMEOUT: Duration = Duration::from_secs(120);
-/// What `demo` prints with its first answer.
+/// The text that `demo` prints with its first response.
 const FIRST_RESPONSE: &str = "from start to the first response";
-/// A cluster may still be busy with its start for so long.
+/// Pause for startup work to finish.
 const SETTLE: Duration = Duration::from_secs(2);
-/// How long an idle cluster is looked at.
+/// How long an idle cluster is measured.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Measures starts, then idleness.
+/// Measures startup, then idle cost.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let mut fresh = Vec::new();
     let mut again = Vec::new();
@@ -61,7 +61,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     ])
 }
 
-/// Time from exec to the line that says that the first answer is there; the demo must end with status 0.
+/// Time from exec to the line that reports the first response. The demo must exit with status 0.
 async fn demo(bench: &Bench, directory: &Path) -> anyhow::Result<Duration> {
     let mut command = command(&bench.isopod, Cores::All);
     command.args(["demo", "--exit", "--listen", "127.0.0.1:0", "--ingress", "127.0.0.1:0"]);

@@ -1,4 +1,4 @@
-//! Events of a watch, as they come.
+//! Reads the events of a watch.
 
 use anyhow::ensure;
 use bytes::{Bytes, BytesMut};
@@ -13,13 +13,13 @@ use crate::endpoint::Endpoint;
 pub(crate) struct Watch {
     body: Incoming,
     buffer: BytesMut,
-    /// How much of the buffer is known to hold no end of a line.
+    /// Length of the buffer's prefix that is known to contain no newline.
     searched: usize,
     _connection: Connection,
 }
 
 impl Watch {
-    /// Opens a watch; returns when the server has begun to answer.
+    /// Opens a watch, and waits for the response headers.
     pub(crate) async fn open(endpoint: &Endpoint, path: &str) -> anyhow::Result<Watch> {
         let mut connection = Connection::open(endpoint).await?;
         let response = connection.send(get(path)).await?;
@@ -53,7 +53,7 @@ impl Watch {
     }
 }
 
-/// What is read of an event.
+/// The fields of an event that the benchmarks read.
 #[derive(Deserialize)]
 pub(crate) struct Event {
     #[serde(rename = "type")]
@@ -61,7 +61,7 @@ pub(crate) struct Event {
     pub(crate) object: Object,
 }
 
-/// What is read of an object.
+/// The fields of an object that the benchmarks read.
 #[derive(Deserialize)]
 pub(crate) struct Object {
     pub(crate) metadata: Metadata,
@@ -69,7 +69,6 @@ pub(crate) struct Object {
     pub(crate) status: Status,
 }
 
-/// Its metadata.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Metadata {
@@ -79,7 +78,6 @@ pub(crate) struct Metadata {
     pub(crate) resource_version: String,
 }
 
-/// Its status.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Status {
@@ -91,7 +89,6 @@ pub(crate) struct Status {
     pub(crate) container_statuses: Vec<ContainerStatus>,
 }
 
-/// One container of a pod.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ContainerStatus {
@@ -99,7 +96,6 @@ pub(crate) struct ContainerStatus {
     pub(crate) restart_count: u32,
 }
 
-/// One condition.
 #[derive(Deserialize)]
 pub(crate) struct Condition {
     #[serde(rename = "type")]
@@ -113,14 +109,14 @@ impl Object {
         self.status.conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
     }
 
-    /// Whether its containers were started again, and are ready.
+    /// Whether it is ready, and all its containers have restarted and are ready.
     pub(crate) fn is_ready_again(&self) -> bool {
         let again = |container: &ContainerStatus| container.ready && container.restart_count > 0;
         self.is_ready() && self.status.container_statuses.iter().all(again)
     }
 }
 
-/// The version of a collection now, to watch from.
+/// The current resource version of a collection, to start a watch from.
 pub(crate) async fn version_of(connection: &mut Connection, path: &str) -> anyhow::Result<String> {
     let list: Object = serde_json::from_slice(&connection.expect(get(&format!("{path}?limit=1"))).await?)?;
     Ok(list.metadata.resource_version)

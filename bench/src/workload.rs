@@ -1,4 +1,4 @@
-//! What the clusters under test run: samples, as pods and behind a Service.
+//! The workloads of the clusters under test: samples, as pods and behind a Service.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -17,21 +17,21 @@ use crate::watch::Object;
 pub(crate) const COMPONENT: &[u8] = include_bytes!("../guests/hello.wasm");
 /// The sample of two services that call each other, built from `samples/greeter`.
 pub(crate) const GREETER: &[u8] = include_bytes!("../guests/greeter.wasm");
-/// Namespace of everything that is made here.
+/// Namespace of all objects that the benchmarks create.
 pub(crate) const NAMESPACE: &str = "bench";
-/// Where pods listen; a port that needs no rights.
+/// The unprivileged port that pods listen on.
 pub(crate) const PORT: u16 = 8080;
 
-/// Requests that an instance answers before it is replaced, where instances are reused, and how many at a time.
+/// With instance reuse: the requests that an instance serves before it is replaced, and how many concurrently.
 pub(crate) const REUSED_REQUESTS: usize = 128;
 pub(crate) const REUSED_AT_A_TIME: usize = 16;
 
-/// What a Deployment and its Service are made of.
+/// The parameters of a Deployment and its Service.
 pub(crate) struct App {
     /// Name of both.
     pub(crate) name: &'static str,
     pub(crate) image: &'static str,
-    /// Whether its instances answer more than one request.
+    /// Whether an instance serves more than one request.
     pub(crate) reused: bool,
     /// Environment of its containers.
     pub(crate) env: &'static [(&'static str, &'static str)],
@@ -41,9 +41,9 @@ pub(crate) struct App {
 pub(crate) const HELLO: App =
     App { name: "hello", image: "registry.local/hello:bench", reused: false, env: &[] };
 
-/// How long the pods of the Deployment may take.
+/// Timeout for a Deployment's pods to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two looks at it.
+/// Interval between polls of the Deployment.
 const POLL: Duration = Duration::from_millis(20);
 
 /// The path of all pods of the namespace.
@@ -51,17 +51,17 @@ pub(crate) fn pods() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/pods")
 }
 
-/// The same of Services.
+/// The path of the namespace's Services.
 pub(crate) fn services() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/services")
 }
 
-/// The same of Deployments.
+/// The path of the namespace's Deployments.
 pub(crate) fn deployments() -> String {
     format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments")
 }
 
-/// The same of Ingresses.
+/// The path of the namespace's Ingresses.
 pub(crate) fn ingresses() -> String {
     format!("/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}/ingresses")
 }
@@ -74,7 +74,7 @@ pub(crate) fn ingress(host: &str, service: &str) -> Value {
     json!({ "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata, "spec": { "rules": [rule] } })
 }
 
-/// Makes the namespace, with the account that pods of it need.
+/// Creates the namespace, and the service account that its pods need.
 pub(crate) async fn namespace(connection: &mut Connection) -> anyhow::Result<()> {
     let object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NAMESPACE } });
     connection.ensure(post("/api/v1/namespaces", object.to_string())).await?;
@@ -84,12 +84,12 @@ pub(crate) async fn namespace(connection: &mut Connection) -> anyhow::Result<()>
         .await
 }
 
-/// Stores the hello sample in the cluster's registry, as a user would.
+/// Pushes the hello sample to the cluster's registry, as a user would.
 pub(crate) async fn push(bench: &Bench, kubeconfig: &Path) -> anyhow::Result<()> {
     push_as(bench, kubeconfig, COMPONENT, HELLO.image).await
 }
 
-/// Stores any component there.
+/// Pushes any component to the cluster's registry.
 pub(crate) async fn push_as(
     bench: &Bench,
     kubeconfig: &Path,
@@ -116,7 +116,7 @@ pub(crate) fn pod(name: &str) -> String {
         .to_string()
 }
 
-/// Runs so many pods behind a Service, waits until they are ready, and returns the Service's address.
+/// Runs pods behind a Service, waits until they are ready, and returns the Service's address.
 pub(crate) async fn deploy(
     connection: &mut Connection,
     app: &App,
@@ -129,7 +129,7 @@ pub(crate) async fn deploy(
     Ok(address)
 }
 
-/// Runs so many pods and waits until they are ready.
+/// Runs a Deployment of `app` and waits until its pods are ready.
 pub(crate) async fn replicate(
     connection: &mut Connection,
     app: &App,
@@ -158,7 +158,7 @@ pub(crate) async fn pod_address(connection: &mut Connection, app: &App) -> anyho
     Ok(found["items"][0]["status"]["podIP"].as_str().context("the pod has no address")?.parse()?)
 }
 
-/// Deletes what [`replicate`] made of `app`, and waits until there are no pods.
+/// Deletes the Deployment that [`replicate`] created, and waits until no pods remain.
 pub(crate) async fn remove(connection: &mut Connection, app: &App, timeout: Duration) -> anyhow::Result<()> {
     let deployment = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/{}", app.name);
     connection.expect(delete(&deployment)).await?;
@@ -186,7 +186,7 @@ pub(crate) fn service(name: &str) -> String {
 }
 
 impl App {
-    /// A Deployment of it, under any name.
+    /// A Deployment of this application, named `name`.
     pub(crate) fn deployment(&self, name: &str, replicas: usize) -> String {
         let labels = json!({ "app": name });
         let deployment = json!({

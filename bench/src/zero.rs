@@ -26,7 +26,7 @@ const OPEN_FILES: u32 = 4_096;
 const CREATORS: usize = 16;
 /// Pods that are started, applications that are woken, and routes that are changed at each size.
 const SAMPLES: usize = 100;
-/// Between two samples, so that one does not overlap the rest of the last.
+/// Pause between samples, so that one does not overlap the previous one's clean-up.
 const PAUSE: Duration = Duration::from_millis(10);
 
 struct Cluster {
@@ -36,7 +36,7 @@ struct Cluster {
     listener: SocketAddr,
 }
 
-/// What was measured at one size.
+/// The results for one size.
 struct Costs {
     request_us: f64,
     route_change_ms: f64,
@@ -124,7 +124,7 @@ impl Cluster {
         try_join_all((0..CREATORS).map(creator)).await.map(drop)
     }
 
-    /// Waits, for a minute at most, until the cluster uses less than a tenth of a core.
+    /// Waits up to a minute until the cluster uses less than a tenth of a core.
     async fn settle(&self) -> anyhow::Result<()> {
         const WINDOW: Duration = Duration::from_millis(500);
         for _ in 0..120 {
@@ -137,7 +137,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Of a request to the one application that is always running, in microseconds.
+    /// The cost of a request to the one application that is always running, in microseconds.
     async fn request_cost(&self) -> anyhow::Result<f64> {
         let (target, mut costs) = (self.target(HELLO.name), Vec::new());
         http_load::await_success(&target).await?;
@@ -149,7 +149,7 @@ impl Cluster {
         Ok(median(costs))
     }
 
-    /// Of creating a Service and an Ingress, serving their first request, and deleting them, in milliseconds.
+    /// The cost of creating a Service and an Ingress, serving their first request, and deleting them, in milliseconds.
     async fn route_change_cost(&mut self) -> anyhow::Result<f64> {
         let before = self.cpu()?;
         for index in 0..smoke::count(SAMPLES) {

@@ -18,7 +18,7 @@ use crate::connection::{Connection, get};
 use crate::endpoint::Endpoint;
 use crate::process::{self, Cores, Server, command, directory, free_ports};
 
-/// How long an API may take to be ready at all.
+/// Timeout for the API server to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Kubernetes to measure in the same run.
@@ -40,7 +40,7 @@ pub(super) struct ControlPlane {
     processes: Processes,
 }
 
-/// They end with this, and their directory is removed.
+/// Dropping this kills the processes and removes their directory.
 enum Processes {
     Member(Box<Server>),
     Kubernetes { apiserver: Box<Child>, etcd: Box<Child>, _directory: TempDir },
@@ -55,7 +55,7 @@ impl ControlPlane {
         Ok(ControlPlane { endpoint, startup, processes: Processes::Member(Box::new(server)) })
     }
 
-    /// kube-apiserver over one member of etcd, if there are such programs.
+    /// Starts kube-apiserver with one etcd member, if the binaries were given.
     pub(super) async fn kubernetes(
         bench: &Bench,
         programs: &Kubernetes,
@@ -105,7 +105,7 @@ impl ControlPlane {
         Ok(Some(ControlPlane { endpoint, startup, processes }))
     }
 
-    /// Time that the threads of all its processes have run so far.
+    /// Total CPU time of its processes.
     pub(super) fn cpu_time(&self) -> anyhow::Result<Duration> {
         self.ids()?.into_iter().map(process::cpu_time).sum()
     }
@@ -126,7 +126,7 @@ impl ControlPlane {
     }
 }
 
-/// Waits until the API says that it is ready; returns how long that took since `started`.
+/// Waits until the API server is ready, and returns the time since `started`.
 async fn ready(endpoint: &Endpoint, started: Instant) -> anyhow::Result<Duration> {
     loop {
         let probe = async { Connection::open(endpoint).await?.expect(get("/readyz")).await };
@@ -146,7 +146,7 @@ fn spawn(mut command: Command, log: PathBuf) -> anyhow::Result<Child> {
     spawned.with_context(|| format!("cannot start {}", program.display()))
 }
 
-/// Identities of kube-apiserver and of who asks it.
+/// Credential files of kube-apiserver and its client.
 struct Files {
     authority: CertificateAuthority,
     authority_file: PathBuf,
@@ -178,7 +178,7 @@ impl Files {
         kubeconfig::render(server, self.authority.certificate_pem(), &client)
     }
 
-    /// One certificate serves for TLS and for the tokens of accounts, which nobody here asks for.
+    /// One certificate is used for both TLS and service account tokens, which the benchmarks never request.
     fn add_flags(&self, apiserver: &mut Command) {
         let files = [
             ("client-ca-file", &self.authority_file),

@@ -17,11 +17,11 @@ use crate::smoke;
 use crate::watch::Watch;
 use crate::workload::pods;
 
-/// How often each form is asked for.
+/// Requests per form.
 const RUNS: usize = 3;
-/// Pods in a page.
+/// Pods per page.
 const PAGE: usize = 500;
-/// With less per pod, a response is only a page of the list, or an error.
+/// A response with fewer bytes per pod is a partial list or an error.
 const POD_BYTES_MIN: usize = 200;
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
@@ -54,7 +54,7 @@ pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
     Ok(rows.into_iter().map(figure).collect())
 }
 
-/// What a new node asks first, and `kubectl describe node`. In milliseconds.
+/// Median milliseconds to list pods by node, as a new node and `kubectl describe node` do.
 async fn by_node(connection: &mut Connection) -> anyhow::Result<f64> {
     let mut durations = Vec::new();
     for _ in 0..smoke::count(RUNS) {
@@ -109,7 +109,8 @@ async fn paged(connection: &mut Connection) -> anyhow::Result<Duration> {
     Ok(elapsed)
 }
 
-/// `None` when the API says that it cannot: kube-apiserver does over an etcd before 3.4.25 or 3.5.8.
+/// Times a streaming list. `None` if the server does not support it, as kube-apiserver with etcd before 3.4.25 or
+/// 3.5.8.
 async fn streamed(endpoint: &Endpoint) -> anyhow::Result<Option<Duration>> {
     let query =
         "watch=true&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
@@ -130,7 +131,7 @@ async fn streamed(endpoint: &Endpoint) -> anyhow::Result<Option<Duration>> {
     Ok(Some(elapsed))
 }
 
-/// The token for the next page, which stands in the list's metadata, before or behind its items.
+/// Extracts the continue token from the list's metadata, which may come before or after the items.
 fn continue_token(page: &Bytes) -> Option<String> {
     const KEY: &[u8] = br#""continue":""#;
     const NEAR: usize = 4096;
@@ -153,7 +154,7 @@ fn check(bytes: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Counts what is written to it.
+/// A writer that only counts bytes.
 struct Counter(u64);
 
 impl Write for Counter {

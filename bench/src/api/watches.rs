@@ -16,13 +16,13 @@ use crate::smoke;
 use crate::watch::{Watch, version_of};
 use crate::workload::pods;
 
-/// Watchers, each with a connection of its own.
+/// Number of watchers, each on its own connection.
 const MANY: usize = 100;
-/// Pods that are created.
+/// Number of pods to create.
 const COUNT: usize = 120;
-/// Time from one create to the next.
+/// Interval between creates.
 const PACE: Duration = Duration::from_millis(20);
-/// The events must come within this time after the last create.
+/// Timeout for all events to arrive after the last create.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Measures both, and removes the pods.
@@ -41,7 +41,7 @@ pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// How long each event took to each watcher.
+/// Returns the latency of each event at each watcher.
 pub(super) async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Result<Latencies> {
     let mut connection = Connection::open(endpoint).await?;
     let version = version_of(&mut connection, &pods()).await?;
@@ -72,8 +72,8 @@ pub(super) async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Resu
     Ok(Latencies::new(durations))
 }
 
-/// When each of the created pods was seen. Events are not decoded: the watchers share the server's cores, and each would wait for
-/// the decoding of all before it.
+/// Returns the arrival time of each created pod's event. Events are not decoded: the watchers share the server's cores,
+/// so decoding would delay later watchers.
 async fn seen(mut watch: Watch) -> anyhow::Result<Vec<(usize, Instant)>> {
     let name = Finder::new(br#""name":"w-"#);
     let mut seen = Vec::with_capacity(COUNT);
@@ -85,7 +85,7 @@ async fn seen(mut watch: Watch) -> anyhow::Result<Vec<(usize, Instant)>> {
     Ok(seen)
 }
 
-/// The number that follows `name` in an event, if that tells of a new object.
+/// The number that follows `name` in an `ADDED` event.
 fn added(event: &[u8], name: &Finder<'_>) -> Option<usize> {
     let object = event.strip_prefix(br#"{"type":"ADDED""#)?;
     let rest = &object[name.find(object)? + name.needle().len()..];

@@ -16,13 +16,13 @@ use wasmtime_wasi_http::handler::{
 use super::{BaselineHost, State};
 use crate::workload::{REUSED_AT_A_TIME, REUSED_REQUESTS};
 
-/// What the handler asks for instances.
+/// The handler's source of instances.
 pub(crate) struct Source(Arc<BaselineHost>);
 
-/// How long an instance answers: for so many requests, however long that takes.
+/// Instance lifetime policy: a fixed number of requests, with no time limit.
 pub(crate) struct Life;
 
-/// Answers requests of `host` by instances that are kept.
+/// Returns a handler that serves `host` with reused instances.
 pub(super) fn handler(host: Arc<BaselineHost>) -> ProxyHandler<Source> {
     ProxyHandler::new(Source(host))
 }

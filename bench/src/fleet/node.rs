@@ -28,7 +28,7 @@ use crate::workload::pods;
 const RENEW: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(200);
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-/// Watched in all namespaces, from the present on.
+/// Paths watched across all namespaces, starting at the current revision.
 const WATCHED: [&str; 3] = ["/api/v1/nodes", "/api/v1/services", "/apis/discovery.k8s.io/v1/endpointslices"];
 
 /// Totals of all nodes.
@@ -65,7 +65,7 @@ struct Node {
     index: usize,
     name: String,
     counters: Arc<Counters>,
-    /// Pods that it has reported.
+    /// Pods that it has reported as running.
     running: HashSet<String>,
 }
 
@@ -192,7 +192,7 @@ impl Client {
         Ok(self.sender.clone().send_request(request).await?)
     }
 
-    /// Sends a request that must succeed, again after a 429.
+    /// Sends a request that must succeed, retrying after a 429.
     async fn open(&self, request: ApiRequest) -> anyhow::Result<Incoming> {
         loop {
             let response = self.send(request.clone()).await?;

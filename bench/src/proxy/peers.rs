@@ -22,7 +22,7 @@ pub(super) struct Peer {
     _directory: TempDir,
 }
 
-/// The configuration of nginx around these directives of its `http` block.
+/// An nginx configuration with these directives in its `http` block.
 fn nginx_config(http: &str) -> String {
     let paths =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path temp;"));

@@ -26,17 +26,17 @@ use crate::watch::version_of;
 
 const CONNECTIONS: usize = 100;
 const WATCHES: usize = 100;
-/// Writes, one after the other.
+/// Number of sequential writes.
 const WRITES: usize = 10;
-/// Time between two of them: all have seen one long before the next.
+/// Interval between writes, long enough for all watchers to receive one before the next.
 const PACE: Duration = Duration::from_millis(300);
-/// All must have seen the last one by then.
+/// Timeout for all watchers to receive the last write.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Measures ten thousand watchers of one namespace.
 pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
     let mut connection = Connection::open(endpoint).await?;
-    // Every namespace gets this one soon after it is made; it is none of the writes.
+    // Every new namespace soon gets this ConfigMap. Wait for it, so that it is not counted as a write.
     let given = format!("{}/kube-root-ca.crt", maps());
     while !connection.fetch(get(&given)).await?.0.is_success() {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -59,7 +59,7 @@ pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
         connection.expect(post(&maps(), map)).await?;
     }
     let mut durations = Vec::with_capacity(CONNECTIONS * WATCHES * WRITES);
-    // Nobody leaves before all have seen the last write.
+    // Keep all watches open until every watcher has received the last write.
     let mut open = Vec::with_capacity(CONNECTIONS * WATCHES);
     let all = async {
         while let Some(ended) = watchers.join_next().await {
@@ -80,7 +80,7 @@ pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
     ])
 }
 
-/// One connection with its watches, which the server has begun to answer.
+/// Opens one connection with its watches, and waits for their response headers.
 async fn open(endpoint: &Endpoint, path: &str) -> anyhow::Result<(Vec<Incoming>, AbortOnDropHandle<()>)> {
     let mut tls = rustls::ClientConfig::clone(&endpoint.tls);
     tls.alpn_protocols = vec![b"h2".to_vec()];
@@ -102,7 +102,7 @@ async fn open(endpoint: &Endpoint, path: &str) -> anyhow::Result<(Vec<Incoming>,
     Ok((bodies, driver))
 }
 
-/// When each event came to its end, and the watch, which goes on.
+/// Returns the time at which each event was fully received, and the still open watch.
 async fn receive(mut body: Incoming) -> anyhow::Result<(Vec<Instant>, Incoming)> {
     let mut received = Vec::with_capacity(WRITES);
     while received.len() < WRITES {

@@ -16,7 +16,7 @@ use super::client::Client;
 use super::messages::StatusResponse;
 use crate::process::{self, Cores, directory, first_line, free_ports};
 
-/// How long a cluster may take until it has a leader.
+/// Timeout for a cluster to elect a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -67,7 +67,7 @@ impl Kind {
     }
 }
 
-/// A running cluster. Its processes end with it, and its directory is removed.
+/// A running cluster. Dropping it kills its processes and removes its directory.
 pub(super) struct Cluster {
     kind: Kind,
     timers: Timers,
@@ -130,17 +130,17 @@ impl Cluster {
         bail!("no leader was elected within {} s", START_TIMEOUT.as_secs())
     }
 
-    /// SIGKILL; returns when the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(super) async fn kill(&mut self, index: usize) -> anyhow::Result<()> {
         let mut process = self.members[index].process.take().context("the member is not running")?;
         process.kill().await.context("cannot kill a member")
     }
 
-    /// Shuts a member down gracefully; returns when the process is gone.
+    /// Shuts a member down gracefully and waits for the process to exit.
     pub(super) async fn stop(&mut self, index: usize) -> anyhow::Result<()> {
         let mut process = self.members[index].process.take().context("the member is not running")?;
         match (&self.kind, process.id()) {
-            // It serves until its standard input ends.
+            // It serves until its standard input closes.
             (Kind::Isopod, _) => drop(process.stdin.take()),
             (Kind::Etcd(_), Some(id)) => send(Signal::TERM, id)?,
             (Kind::Etcd(_), None) => bail!("etcd exited unexpectedly"),
@@ -153,24 +153,24 @@ impl Cluster {
         send(signal, process.context("the member is not running")?)
     }
 
-    /// Starts a member again on its data; it responds when this returns.
+    /// Restarts a member on its existing data, and waits until it responds.
     pub(super) async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
         self.spawn(index)?;
         self.ready(index).await
     }
 
-    /// Resident memory of the member that has most, in MiB.
+    /// The highest resident memory of any member, in MiB.
     pub(super) fn resident_mib(&self) -> anyhow::Result<f64> {
         let resident: anyhow::Result<Vec<f64>> = self.running().map(process::resident_mib).collect();
         Ok(resident?.into_iter().fold(0.0, f64::max))
     }
 
-    /// Time that the threads of all members have run so far.
+    /// Total CPU time of all members.
     pub(super) fn cpu_time(&self) -> anyhow::Result<Duration> {
         self.running().map(process::cpu_time).sum()
     }
 
-    /// What the files of the first member take, in MiB.
+    /// Disk usage of the first member, in MiB.
     pub(super) fn data_mib(&self) -> anyhow::Result<f64> {
         let mut bytes = 0;
         for entry in std::fs::read_dir(self.data(0))? {

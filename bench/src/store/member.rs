@@ -22,7 +22,7 @@ use super::service;
 /// The cluster ID of every run.
 const CLUSTER: ClusterId = ClusterId(0x1507_0d00_be4c);
 
-/// How long a member may take to join.
+/// Timeout for a member to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -52,7 +52,7 @@ pub(crate) struct Args {
     election_timeout: u64,
 }
 
-/// Serves until standard input ends, so that it does not outlive who started it.
+/// Serves until standard input closes, so that it does not outlive its parent.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let own = MemberId(args.id);
     let authority = Arc::new(CertificateAuthority::load_or_create(&args.authority)?);
@@ -85,7 +85,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes voters of all members, one after the other: the first member's work when the cluster is new.
+/// Adds all members as voters, one at a time. The first member of a new cluster runs this.
 async fn add_members(store: Store, members: u64) -> anyhow::Result<()> {
     if store.id() != MemberId(1) {
         return Ok(());
@@ -106,7 +106,7 @@ async fn add_members(store: Store, members: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tries until it is done: two voters on a busy machine may lose each other for a moment.
+/// Retries until it succeeds: two voters on a busy machine may briefly lose contact.
 async fn change(store: &Store, change: MembershipChange) -> anyhow::Result<()> {
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
