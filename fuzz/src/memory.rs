@@ -15,7 +15,7 @@ thread_local! {
 }
 
 fn note(bytes: isize) {
-    // A thread that is ending has lost its counters.
+    // The counters are already destroyed in an exiting thread.
     let _ = HELD.try_with(|held| {
         held.set(held.get() + bytes);
         let _ = PEAK.try_with(|peak| peak.set(peak.get().max(held.get())));
@@ -32,14 +32,14 @@ fn signed(bytes: usize) -> isize {
 }
 
 #[expect(unsafe_code, reason = "an allocator is an unsafe trait; each call goes to the system's as it came")]
-// SAFETY: every method passes its arguments to `System`, which keeps the contract, and returns what that returns.
+// SAFETY: every method passes its arguments to `System`, which upholds the contract, and returns its result.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if runs_away(layout.size()) {
             return std::ptr::null_mut();
         }
         note(signed(layout.size()));
-        // SAFETY: the caller keeps the contract of `alloc`.
+        // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 

@@ -1,4 +1,4 @@
-//! Targets for public routing: the objects that tenants write, and the hosts and paths that anybody sends.
+//! Targets for public routing: the objects that tenants write, and the hosts and paths that untrusted clients send.
 
 use http::{HeaderMap, Method};
 use isopod_routes::{Id, Kind, Query, Router, host};

@@ -1,9 +1,9 @@
 //! The inputs that mutation starts from.
 
-/// A pod with most of what pods have.
+/// A pod that sets most of the common fields.
 pub(crate) const POD: &[u8] = br#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"web-1","labels":{"app":"web"},"annotations":{"a/b":"c"},"ownerReferences":[{"apiVersion":"apps/v1","kind":"ReplicaSet","name":"web","uid":"1","controller":true}],"finalizers":["x.io/y"]},"spec":{"nodeName":"n1","containers":[{"name":"c","image":"registry.local/web:v1","args":["--a=$(B)"],"env":[{"name":"B","value":"1"},{"name":"C","valueFrom":{"configMapKeyRef":{"name":"m","key":"k"}}}],"ports":[{"containerPort":80,"protocol":"TCP","name":"http"}],"resources":{"limits":{"cpu":"250m","memory":"64Mi"},"requests":{"cpu":0.1}},"volumeMounts":[{"name":"v","mountPath":"/v","readOnly":true}],"livenessProbe":{"httpGet":{"path":"/","port":"http"},"periodSeconds":5},"lifecycle":{"preStop":{"sleep":{"seconds":1}}}}],"volumes":[{"name":"v","projected":{"sources":[{"secret":{"name":"s"}}]}},{"name":"e","emptyDir":{"sizeLimit":"1Gi"}}],"tolerations":[{"key":"k","operator":"Exists","effect":"NoExecute","tolerationSeconds":5}],"affinity":{"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[{"topologyKey":"zone","labelSelector":{"matchExpressions":[{"key":"app","operator":"In","values":["web"]}]}}]}},"topologySpreadConstraints":[{"maxSkew":1,"topologyKey":"zone","whenUnsatisfiable":"DoNotSchedule"}]},"status":{"phase":"Running","podIP":"127.42.0.1"}}"#;
 
-/// A deployment as it is stored, nearly.
+/// A Deployment, close to its stored form.
 pub(crate) const DEPLOYMENT: &[u8] = br#"{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"web","namespace":"default","labels":{"app":"web"}},"spec":{"replicas":3,"selector":{"matchLabels":{"app":"web"}},"strategy":{"type":"RollingUpdate","rollingUpdate":{"maxSurge":"25%","maxUnavailable":1}},"template":{"metadata":{"labels":{"app":"web"}},"spec":{"containers":[{"name":"c","image":"x","ports":[{"containerPort":80,"protocol":"TCP"}],"env":[{"name":"A","value":"1"}]},{"name":"d","image":"y"}],"tolerations":[{"key":"a"}]}}},"status":{"conditions":[{"type":"Available","status":"True"}]}}"#;
 
 const OTHERS: [&[u8]; 14] = [
@@ -76,7 +76,7 @@ pub(crate) fn yaml() -> Vec<Vec<u8>> {
     ]])
 }
 
-/// Bodies in Kubernetes' envelope, written by hand: type, then the object.
+/// Bodies in Kubernetes' protobuf envelope, encoded manually: the type, then the object.
 pub(crate) fn protobuf() -> Vec<Vec<u8>> {
     let field = |number: u8, payload: &[u8]| {
         let length = u8::try_from(payload.len()).expect("short fields");
@@ -109,7 +109,7 @@ pub(crate) fn patches() -> Vec<Vec<u8>> {
     ]])
 }
 
-/// Selectors of labels and of fields.
+/// Label and field selectors.
 pub(crate) fn selectors() -> Vec<Vec<u8>> {
     owned(&[&[
         b"app=web,tier!=db,env in (a, b),x notin (c),!gone,there,n>1,m<2,k==v",
@@ -121,7 +121,7 @@ pub(crate) fn selectors() -> Vec<Vec<u8>> {
     ]])
 }
 
-/// Amounts of resources.
+/// Resource quantities.
 pub(crate) fn quantities() -> Vec<Vec<u8>> {
     owned(&[&[b"1", b"0.5", b"250m", b"64Mi", b"1e3", b"-1E", b"12345678901234567890n", b"+.5Ki", b"1.e-9"]])
 }
