@@ -146,11 +146,11 @@ fn controllers_scheduler_and_nodes_own_what_they_write() {
     let file = cluster.data_dir().join("scale.yaml");
     std::fs::write(&file, scaled).expect("written");
     let data = format!("@{}", file.display());
-    let answer = cluster.curl_api(
+    let response = cluster.curl_api(
         &["-X", "PATCH", "-H", "Content-Type: application/apply-patch+yaml", "--data-binary", &data],
         "/apis/apps/v1/namespaces/default/deployments/web/scale?fieldManager=scaler",
     );
-    assert!(answer.contains("\"replicas\":2") || answer.contains("\"replicas\": 2"), "{answer}");
+    assert!(response.contains("\"replicas\":2") || response.contains("\"replicas\": 2"), "{response}");
     let owned = owners(&object(&cluster, "deployment/web"));
     assert!(owned.contains(&"scaler Apply".to_owned()), "{owned:?}");
     // The manager of the other fields omits `replicas`, so its apply leaves the value unchanged.

@@ -215,8 +215,8 @@ fn a_missing_import_gets_a_warning_and_traps_only_when_it_is_called() {
 
 #[test]
 fn an_import_of_another_version_gets_a_warning_with_the_nearest() {
-    let (cluster, folder) = (Cluster::start(), tempfile::tempdir().expect("a temporary folder"));
-    let file = folder.path().join("later.wasm");
+    let (cluster, directory) = (Cluster::start(), tempfile::tempdir().expect("a temporary folder"));
+    let file = directory.path().join("later.wasm");
     // A component that consists only of this import.
     let bytes = b"\0asm\x0d\0\x01\0\x07\x03\x01\x42\0\x0a\x1a\x01\0\x15wasi:http/types@0.4.0\x05\0";
     std::fs::write(&file, bytes).expect("it is written");
@@ -228,15 +228,15 @@ fn an_import_of_another_version_gets_a_warning_with_the_nearest() {
 #[test]
 fn a_corrupt_file_is_refused_when_it_is_pushed() {
     let cluster = Cluster::start();
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let text = folder.path().join("text.wasm");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let text = directory.path().join("text.wasm");
     std::fs::write(&text, "not wasm").expect("written");
     let error = cluster.isopod(&["push", &text.display().to_string(), "registry.local/bad:v1"]).err();
     assert!(error.contains("not a WebAssembly binary"), "{error}");
 
     let mut broken = std::fs::read(format!("{HELLO}/hello.wasm")).expect("the sample is built");
     broken.truncate(broken.len() / 2);
-    let cut = folder.path().join("cut.wasm");
+    let cut = directory.path().join("cut.wasm");
     std::fs::write(&cut, broken).expect("written");
     let error = cluster.isopod(&["push", &cut.display().to_string(), "registry.local/cut:v1"]).err();
     assert!(error.contains("corrupt WebAssembly binary: "), "{error}");
@@ -409,8 +409,8 @@ fn bodies_too_large_or_too_deep_are_refused() {
         "{\"a\":".repeat(10_000),
         "}".repeat(10_000)
     );
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = folder.path().join("deep.json");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let file = directory.path().join("deep.json");
     std::fs::write(&file, deep).expect("written");
     let error = cluster
         .kubectl(&[
@@ -437,8 +437,8 @@ fn a_compiler_gets_no_more_memory_than_it_may_have() {
     };
     assert!(compile(1024).status.success());
     let refused = compile(32);
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(!refused.status.success() && said.contains("memory"), "{said}");
+    let stderr_text = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(!refused.status.success() && stderr_text.contains("memory"), "{stderr_text}");
 }
 
 #[test]
@@ -466,10 +466,10 @@ fn has_bounded_compiler(node: u32) -> bool {
     let processes = std::fs::read_dir("/proc").expect("Linux tells of processes").flatten();
     processes.map(|entry| entry.path()).any(|process| {
         // The process may have exited in the meantime.
-        let told = |file: &str| std::fs::read_to_string(process.join(file)).unwrap_or_default();
-        told("status").contains(&format!("PPid:\t{node}\n"))
-            && told("cmdline").contains("compile-for-node")
-            && told("limits")
+        let read_proc = |file: &str| std::fs::read_to_string(process.join(file)).unwrap_or_default();
+        read_proc("status").contains(&format!("PPid:\t{node}\n"))
+            && read_proc("cmdline").contains("compile-for-node")
+            && read_proc("limits")
                 .lines()
                 .any(|line| line.starts_with("Max data size") && !line.contains("unlimited"))
     })
@@ -484,17 +484,17 @@ fn a_compiler_ends_with_whoever_started_it() {
     let mut parent = parent.env("MIMALLOC_ARENA_RESERVE", "0").spawn().expect("a shell starts");
     let mut id = String::new();
     BufReader::new(parent.stdout.take().expect("piped")).read_line(&mut id).expect("it says who it is");
-    let told =
+    let read_proc =
         |file: &str| std::fs::read_to_string(format!("/proc/{}/{file}", id.trim())).unwrap_or_default();
     eventually("it is held to its memory", || {
-        let limits = told("limits");
+        let limits = read_proc("limits");
         if limits.contains("1073741824") { Ok(()) } else { Err(limits) }
     });
     let input = parent.stdin.take();
     parent.kill().expect("the shell can be killed");
     parent.wait().expect("the shell can be waited for");
     eventually("the compiler has ended", || {
-        let status = told("status");
+        let status = read_proc("status");
         // It may not have been reaped yet.
         if status.is_empty() || status.contains("(zombie)") { Ok(()) } else { Err(status) }
     });

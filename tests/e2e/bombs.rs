@@ -105,13 +105,13 @@ fn texts() -> Vec<Bomb> {
         get("10,000 terms", &terms(10_000), &[200]),
         get("a form feed", "labelSelector=%0C", &[400]),
         get("a token that is none", "limit=1&continue=bm90IGpzb24", &[400]),
-        get("a token of tomorrow", &format!("limit=1&continue={TOMORROW}"), &[503, 504]),
+        get("a token of tomorrow", &format!("limit=1&continue={FUTURE_TOKEN}"), &[503, 504]),
         bearer(format!("a.{}.b", "x".repeat(40_000))),
     ]
 }
 
 /// `{"v":"meta.k8s.io/v1","rv":9000000000000000,"start":""}`
-const TOMORROW: &str = "eyJ2IjoibWV0YS5rOHMuaW8vdjEiLCJydiI6OTAwMDAwMDAwMDAwMDAwMCwic3RhcnQiOiIifQ";
+const FUTURE_TOKEN: &str = "eyJ2IjoibWV0YS5rOHMuaW8vdjEiLCJydiI6OTAwMDAwMDAwMDAwMDAwMCwic3RhcnQiOiIifQ";
 
 fn definitions() -> Vec<Bomb> {
     let definition = |property: &str| {
@@ -149,8 +149,8 @@ fn each_bomb_is_refused_and_the_member_goes_on() {
             // A separate connection for each, because the server may close it.
             let client = client(&server.kubeconfig()).await;
             let sent = tokio::time::timeout(DEADLINE, client.send(request.map(Body::from))).await;
-            let answer = sent.unwrap_or_else(|_| panic!("{}: no answer", bomb.name));
-            let code = answer.unwrap_or_else(|error| panic!("{}: {error}", bomb.name)).status().as_u16();
+            let response = sent.unwrap_or_else(|_| panic!("{}: no answer", bomb.name));
+            let code = response.unwrap_or_else(|error| panic!("{}: {error}", bomb.name)).status().as_u16();
             assert!(bomb.codes.contains(&code), "{}: {code}", bomb.name);
         }
     });

@@ -52,8 +52,8 @@ fn a_chart_leaves_behind_what_it_says_is_to_be_kept() {
     cluster.kubectl(&["create", "job", "now", "--from=cronjob/night-report"]).ok();
     cluster.kubectl(&["wait", "--for=condition=complete", "job/now", "--timeout=30s"]).ok();
 
-    let said = helm(&cluster, &["uninstall", "night"]).ok();
-    assert_has(&said, &["kept due to the resource policy", "night-ledger"]);
+    let output = helm(&cluster, &["uninstall", "night"]).ok();
+    assert_has(&output, &["kept due to the resource policy", "night-ledger"]);
     assert_eq!(cluster.field("configmap/night-ledger", "{.data.first}"), "1");
     assert_eq!(cluster.kubectl(&["get", "cronjob", "-o", "name"]).ok(), "");
 }

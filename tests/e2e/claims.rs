@@ -33,7 +33,7 @@ spec: {selector: {statefulset.kubernetes.io/pod-name: db-0}, ports: [{port: 80}]
 ";
 
 /// The directory of the volume that a claim is bound to.
-fn folder(cluster: &Cluster, claim: &str) -> PathBuf {
+fn volume_dir(cluster: &Cluster, claim: &str) -> PathBuf {
     let volume = cluster.field(&format!("pvc/{claim}"), "{.spec.volumeName}");
     let path = PathBuf::from(cluster.field(&format!("pv/{volume}"), "{.spec.local.path}"));
     assert!(path.starts_with(cluster.data_dir()), "{}", path.display());
@@ -41,14 +41,14 @@ fn folder(cluster: &Cluster, claim: &str) -> PathBuf {
 }
 
 #[track_caller]
-fn goes(path: &Path) {
+fn await_removed(path: &Path) {
     eventually(&format!("{} is removed", path.display()), || {
         if path.exists() { Err(path.display().to_string()) } else { Ok(()) }
     });
 }
 
 #[track_caller]
-fn comes_to(cluster: &Cluster, object: &str, field: &str, wanted: &str) {
+fn await_field(cluster: &Cluster, object: &str, field: &str, wanted: &str) {
     eventually(&format!("{field} of {object} is {wanted:?}"), || {
         let outcome = cluster.kubectl(&["get", object, "-o", &format!("jsonpath={field}")]);
         if outcome.success && outcome.stdout == wanted { Ok(()) } else { Err(outcome.stdout) }
@@ -56,7 +56,7 @@ fn comes_to(cluster: &Cluster, object: &str, field: &str, wanted: &str) {
 }
 
 #[track_caller]
-fn is_gone(cluster: &Cluster, object: &str) {
+fn await_deleted(cluster: &Cluster, object: &str) {
     eventually(&format!("{object} is gone"), || {
         let outcome = cluster.kubectl(&["get", object, "--ignore-not-found"]);
         if outcome.success && outcome.stdout.is_empty() { Ok(()) } else { Err(outcome.stdout) }
@@ -81,7 +81,7 @@ fn the_data_of_a_stateful_set_outlives_its_pods_and_the_process_and_goes_with_it
     let events = cluster.kubectl(&["events", "--for=pvc/data-db-0"]).ok();
     assert!(events.contains("ProvisioningSucceeded"), "{events}");
     assert_eq!(cluster.await_response("first", "/write?/data/kept"), "done\n");
-    let (first, second) = (folder(&cluster, "data-db-0"), folder(&cluster, "data-db-1"));
+    let (first, second) = (volume_dir(&cluster, "data-db-0"), volume_dir(&cluster, "data-db-1"));
     assert!(first.join("kept").exists() && second.exists());
 
     // The data survives a new pod of the same name, and a restart of the cluster process.
@@ -93,14 +93,14 @@ fn the_data_of_a_stateful_set_outlives_its_pods_and_the_process_and_goes_with_it
 
     // As the retention policy specifies, claims are deleted on scale-down and retained when the set is deleted.
     cluster.kubectl(&["scale", "statefulset/db", "--replicas=1"]).ok();
-    is_gone(&cluster, "pvc/data-db-1");
-    goes(&second);
+    await_deleted(&cluster, "pvc/data-db-1");
+    await_removed(&second);
     cluster.kubectl(&["delete", "statefulset/db", "--timeout=60s"]).ok();
-    is_gone(&cluster, "pod/db-0");
+    await_deleted(&cluster, "pod/db-0");
     assert_eq!(cluster.field("pvc/data-db-0", "{.status.phase}"), "Bound");
     assert!(first.join("kept").exists());
     cluster.kubectl(&["delete", "pvc/data-db-0", "--timeout=60s"]).ok();
-    goes(&first);
+    await_removed(&first);
     eventually("no volume is left", || {
         let volumes = cluster.kubectl(&["get", "pv", "-o", "name"]).ok();
         if volumes.is_empty() { Ok(()) } else { Err(volumes) }
@@ -156,8 +156,8 @@ metadata: {{name: right}}
 spec: {{storageClassName: manual, selector: {{matchLabels: {{kind: disk}}}}, accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}
 "
     ));
-    comes_to(&cluster, "pvc/right", "{.status.phase}", "Bound");
-    comes_to(&cluster, "pv/disk", "{.status.phase}", "Bound");
+    await_field(&cluster, "pvc/right", "{.status.phase}", "Bound");
+    await_field(&cluster, "pv/disk", "{.status.phase}", "Bound");
     assert_eq!(cluster.field("pvc/large", "{.status.phase}"), "Pending");
     let source = "persistentVolumeClaim: {claimName: right}";
     cluster.apply(&pod("web", source, "readOnly: true, subPathExpr: $(PART)"));
@@ -169,8 +169,8 @@ spec: {{storageClassName: manual, selector: {{matchLabels: {{kind: disk}}}}, acc
     cluster.kubectl(&["delete", "pvc/right", "--wait=false"]).ok();
     assert!(cluster.kubectl(&["get", "pvc/right"]).ok().contains("Terminating"));
     cluster.kubectl(&["delete", "pod/web", "--timeout=60s"]).ok();
-    is_gone(&cluster, "pvc/right");
-    comes_to(&cluster, "pv/disk", "{.status.phase}", "Released");
+    await_deleted(&cluster, "pvc/right");
+    await_field(&cluster, "pv/disk", "{.status.phase}", "Released");
     assert!(host.path().join("own/there").exists());
 
     // A pod that waits for a claim gets an event with the reason.
@@ -187,9 +187,9 @@ fn an_ephemeral_volume_comes_and_goes_with_its_pod() {
     let source = "ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOncePod], resources: {requests: {storage: 1Gi}}}}}";
     cluster.apply(&pod("brief", source, "readOnly: false"));
     assert_eq!(cluster.await_response("brief", "/write?/v/new"), "done\n");
-    let folder = folder(&cluster, "brief-v");
-    assert!(folder.join("new").exists());
+    let volume_dir = volume_dir(&cluster, "brief-v");
+    assert!(volume_dir.join("new").exists());
     cluster.kubectl(&["delete", "pod/brief", "--timeout=60s"]).ok();
-    is_gone(&cluster, "pvc/brief-v");
-    goes(&folder);
+    await_deleted(&cluster, "pvc/brief-v");
+    await_removed(&volume_dir);
 }

@@ -63,11 +63,11 @@ fn isopod_runs_an_artifact_with_a_service_in_front() {
     push_hello(&cluster, "v1");
     let printed = cluster.isopod(&["run", "registry.local/hello:v1", "--port", "80", "--name", "web"]).ok();
     assert!(printed.contains("deployment/web is ready"), "{printed}");
-    let answer = eventually("web answers", || match cluster.curl("web", "default", "/") {
+    let response = eventually("web answers", || match cluster.curl("web", "default", "/") {
         (200, body) => Ok(body),
         (status, body) => Err(format!("{status} {body}")),
     });
-    assert!(!answer.is_empty());
+    assert!(!response.is_empty());
 }
 
 #[test]

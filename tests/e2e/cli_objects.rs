@@ -71,9 +71,9 @@ fn isopod_apply_takes_away_what_left_the_manifest_as_kubectl_does_and_in_turns_w
             if namespace == "kubectl" || (namespace == "in-turns" && turn % 2 == 0) {
                 cluster.kubectl_with(&["apply", "-n", namespace, "-f", "-"], manifest).ok();
             } else {
-                let said = with_manifest(&cluster, &["apply", "-n", namespace], manifest).ok();
+                let output = with_manifest(&cluster, &["apply", "-n", namespace], manifest).ok();
                 assert_eq!(
-                    said,
+                    output,
                     format!("deployment/web {}\n", if turn == 0 { "created" } else { "configured" })
                 );
             }

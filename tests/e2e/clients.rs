@@ -135,7 +135,7 @@ fn a_watch_goes_on_where_the_last_one_ended() {
         printed.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     };
     let events = watch(&version);
-    let told: Vec<_> = events
+    let changes: Vec<_> = events
         .iter()
         .map(|event| {
             format!(
@@ -145,7 +145,7 @@ fn a_watch_goes_on_where_the_last_one_ended() {
             )
         })
         .collect();
-    assert_eq!(told, ["MODIFIED c000", "DELETED c001", "ADDED c005a"]);
+    assert_eq!(changes, ["MODIFIED c000", "DELETED c001", "ADDED c005a"]);
     // Resuming from the middle yields only the remaining events.
     let middle = events[1]["object"]["metadata"]["resourceVersion"].as_str().expect("a version").to_owned();
     let rest = watch(&middle);

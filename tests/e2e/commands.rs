@@ -11,8 +11,8 @@ pub(crate) fn check(cluster: &Cluster, table: &[(&str, &str)]) {
         // The editor for `kubectl edit`, which receives the file name as an argument.
         command.env("KUBE_EDITOR", "sed -i s/green/blue/").current_dir(cluster.data_dir());
         let outcome: Outcome = run(command.args(words(line)), "");
-        let said = if fails { outcome.err() } else { outcome.ok() };
-        assert!(said.contains(expected), "`kubectl {line}` does not say {expected:?}:\n{said}");
+        let output = if fails { outcome.err() } else { outcome.ok() };
+        assert!(output.contains(expected), "`kubectl {line}` does not say {expected:?}:\n{output}");
     }
 }
 

@@ -28,7 +28,7 @@ fn assert_has(text: &str, parts: &[&str]) {
 
 /// Waits until kubectl prints what is expected.
 #[track_caller]
-fn comes_to(cluster: &Cluster, args: &[&str], expected: &str) {
+fn await_output(cluster: &Cluster, args: &[&str], expected: &str) {
     eventually(&format!("{args:?} prints {expected:?}"), || {
         let printed = cluster.kubectl(args).stdout;
         if printed.trim() == expected { Ok(()) } else { Err(printed) }
@@ -78,7 +78,7 @@ fn jobs_run_to_completion_or_failure_and_kubectl_waits_for_either() {
     cluster.kubectl(&["wait", "--for=delete", "job/brief", "--timeout=60s"]).ok();
 
     cluster.kubectl(&["delete", "job", "many", "bad", "late"]).ok();
-    comes_to(&cluster, &["get", "pods", "-o", "name"], "");
+    await_output(&cluster, &["get", "pods", "-o", "name"], "");
     assert_has(
         &cluster.kubectl(&["explain", "job.spec"]).ok(),
         &["backoffLimit", "ttlSecondsAfterFinished", "enum: Indexed, NonIndexed"],
@@ -122,7 +122,7 @@ fn a_cron_job_is_a_template_that_people_can_run_by_hand() {
     let made = "--for=jsonpath={.status.lastScheduleTime}";
     cluster.kubectl(&["wait", made, "cronjob/report", "--timeout=100s"]).ok();
     cluster.kubectl(&["delete", "cronjob", "report"]).ok();
-    comes_to(&cluster, &["get", "jobs,pods", "-o", "name"], "");
+    await_output(&cluster, &["get", "jobs,pods", "-o", "name"], "");
 }
 
 #[test]
@@ -144,12 +144,12 @@ spec:
 ",
     );
     let ready = ["get", "rc", "old", "-o", "jsonpath={.status.readyReplicas}"];
-    comes_to(&cluster, &ready, "2");
+    await_output(&cluster, &ready, "2");
     cluster.kubectl(&["scale", "rc", "old", "--replicas=3"]).ok();
-    comes_to(&cluster, &ready, "3");
+    await_output(&cluster, &ready, "3");
     assert_has(&cluster.kubectl(&["get", "all"]).ok(), &["replicationcontroller/old", "pod/old-"]);
     cluster.kubectl(&["delete", "rc", "old"]).ok();
-    comes_to(&cluster, &["get", "pods", "-o", "name"], "");
+    await_output(&cluster, &["get", "pods", "-o", "name"], "");
 }
 
 /// A StatefulSet or DaemonSet of the hello sample.
@@ -207,7 +207,7 @@ fn a_stateful_set_gives_its_pods_names_that_stay_and_rolls_out_and_back() {
     assert_eq!(cluster.kubectl(&names).ok().trim(), "pod/web-0\npod/web-1\npod/web-2");
     assert_has(&cluster.kubectl(&["get", "statefulset"]).ok(), &["READY", "3/3"]);
     cluster.kubectl(&["scale", "statefulset/web", "--replicas=1"]).ok();
-    comes_to(&cluster, &names, "pod/web-0");
+    await_output(&cluster, &names, "pod/web-0");
     let uid = cluster.kubectl(&["get", "pod", "web-0", "-o", "jsonpath={.metadata.uid}"]).ok();
     cluster.kubectl(&["delete", "pod", "web-0"]).ok();
     cluster.kubectl(&["rollout", "status", "statefulset/web", "--timeout=60s"]).ok();
@@ -231,9 +231,9 @@ fn a_daemon_set_has_a_pod_on_every_node_and_rolls_out_and_back() {
     // No node has that label, so all pods are removed.
     let narrow = r#"{"spec":{"template":{"spec":{"nodeSelector":{"disk":"none"}}}}}"#;
     cluster.kubectl(&["patch", "daemonset", "web", "-p", narrow]).ok();
-    comes_to(&cluster, &["get", "pods", "-o", "name"], "");
+    await_output(&cluster, &["get", "pods", "-o", "name"], "");
     cluster.kubectl(&["delete", "daemonset", "web"]).ok();
-    comes_to(&cluster, &["get", "controllerrevisions", "-o", "name"], "");
+    await_output(&cluster, &["get", "controllerrevisions", "-o", "name"], "");
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_node_is_drained_as_far_as_budgets_allow_and_takes_pods_again() {
     cluster.kubectl(&["create", "pdb", "web", "--selector=app=web", "--min-available=2"]).ok();
     let allowed =
         ["get", "pdb", "web", "-o", "jsonpath={.status.currentHealthy} {.status.disruptionsAllowed}"];
-    comes_to(&cluster, &allowed, "2 0");
+    await_output(&cluster, &allowed, "2 0");
     let node = cluster.kubectl(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"]).ok();
     let refused = cluster.kubectl(&["drain", &node, "--timeout=8s"]).err();
     assert_has(&refused, &["Cannot evict pod as it would violate the pod's disruption budget."]);
@@ -255,7 +255,7 @@ fn a_node_is_drained_as_far_as_budgets_allow_and_takes_pods_again() {
     assert_eq!(before.lines().count(), 2);
 
     cluster.kubectl(&["patch", "pdb", "web", "--type=merge", "-p", r#"{"spec":{"minAvailable":0}}"#]).ok();
-    comes_to(&cluster, &allowed, "2 2");
+    await_output(&cluster, &allowed, "2 2");
     assert_has(&cluster.kubectl(&["get", "pdb"]).ok(), &["MIN AVAILABLE", "ALLOWED DISRUPTIONS", "N/A"]);
     let dry = cluster.kubectl(&["drain", &node, "--dry-run=server"]).ok();
     assert_has(&dry, &["evicting pod default/web-", "drained (server dry run)"]);

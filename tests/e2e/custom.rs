@@ -315,7 +315,7 @@ fn versions_of_a_kind_show_the_same_objects() {
 }
 
 #[test]
-fn all_members_serve_a_kind_that_one_was_told_of() {
+fn all_members_serve_a_kind_defined_through_one() {
     let plane = ControlPlane::start(3);
     plane.servers[0].kubectl_with(&["apply", "-f", "-"], CERTIFICATES).ok();
     let crd = "crd/certificates.trust.example.com";

@@ -20,9 +20,9 @@ fn demo(data_dir: &Path, ranges: &Ranges) -> String {
 
 #[test]
 fn demo_answers_from_three_pods_and_ends_with_status_0() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary folder");
     let ranges = Ranges::claim();
-    let printed = demo(folder.path(), &ranges);
+    let printed = demo(directory.path(), &ranges);
     assert_eq!(
         printed.lines().filter(|line| line.contains("hello-") && line.trim().starts_with("hello-")).count(),
         3,
@@ -45,7 +45,7 @@ fn demo_answers_from_three_pods_and_ends_with_status_0() {
     }
 
     // A second run in the same directory works as well.
-    let again = demo(folder.path(), &ranges);
+    let again = demo(directory.path(), &ranges);
     assert!(again.contains("30 more requests were served by:"), "{again}");
 }
 
@@ -74,7 +74,7 @@ fn end(child: &mut Child, signal: &str) -> bool {
 
 /// Starts a demo that keeps running, and returns it with its output so far.
 #[track_caller]
-fn staying(data_dir: &Path, ranges: &Ranges) -> (Running, Vec<String>) {
+fn start_demo(data_dir: &Path, ranges: &Ranges) -> (Running, Vec<String>) {
     let mut command = command("demo", ranges);
     command.arg("--data-dir").arg(data_dir).stdout(Stdio::piped());
     let mut running = Running(command.spawn().expect("the isopod binary starts"));
@@ -99,18 +99,18 @@ fn kubectl(printed: &[String], args: &[&str]) -> String {
 
 #[test]
 fn demo_stays_until_it_is_interrupted_and_ends_well() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary folder");
     let ranges = Ranges::claim();
-    let (mut running, printed) = staying(folder.path(), &ranges);
+    let (mut running, printed) = start_demo(directory.path(), &ranges);
     // The suggested next step works: the second-to-last line is a curl command.
     let url = printed
         .iter()
         .find_map(|line| line.trim().strip_prefix("curl "))
         .expect("a line with curl")
         .to_owned();
-    let answer =
+    let response =
         run(Command::new("curl").args(["--silent", "--show-error", "--max-time", "30", &url]), "").ok();
-    assert!(answer.starts_with("Hello from hello-"), "{answer}");
+    assert!(response.starts_with("Hello from hello-"), "{response}");
     let commands: Vec<&str> =
         printed.iter().filter_map(|line| line.trim().strip_prefix("kubectl ")).collect();
     assert_eq!(commands.len(), 3, "{printed:?}");
@@ -123,15 +123,15 @@ fn demo_stays_until_it_is_interrupted_and_ends_well() {
 
 #[test]
 fn a_demo_that_fails_shows_how_it_goes_on_and_says_why() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary folder");
     let ranges = Ranges::claim();
-    let (mut running, printed) = staying(folder.path(), &ranges);
+    let (mut running, printed) = start_demo(directory.path(), &ranges);
     // Make the only node unschedulable.
     kubectl(&printed, &["cordon", "isopod"]);
     kubectl(&printed, &["delete", "deployment", "hello", "-n", "hello", "--cascade=foreground"]);
     assert!(end(&mut running.0, "-INT"));
 
-    let outcome = run(command("demo", &ranges).arg("--exit").arg("--data-dir").arg(folder.path()), "");
+    let outcome = run(command("demo", &ranges).arg("--exit").arg("--data-dir").arg(directory.path()), "");
     for mark in ["...", "FAIL"] {
         let is_step =
             |line: &str| line.starts_with(mark) && line.ends_with("wait for its 3 pods to be ready");
@@ -144,14 +144,14 @@ fn a_demo_that_fails_shows_how_it_goes_on_and_says_why() {
 }
 
 /// Files and directories below a directory, excluding those below `except`.
-fn files(folder: &Path, except: &Path) -> Vec<PathBuf> {
+fn files(directory: &Path, except: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).expect("a readable folder") {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory).expect("a readable folder") {
             let path = entry.expect("a readable entry").path();
             if path.is_dir() && path != except {
-                folders.push(path);
+                directories.push(path);
             } else if path != except {
                 found.push(path);
             }
@@ -161,7 +161,7 @@ fn files(folder: &Path, except: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn everything_kept_lies_in_one_folder_and_deleting_it_is_uninstalling() {
+fn all_state_is_in_one_directory_and_deleting_it_uninstalls() {
     let machine = tempfile::tempdir().expect("a temporary folder");
     let home = machine.path().join("home");
     std::fs::create_dir(&home).expect("a folder can be made");
@@ -224,11 +224,11 @@ fn dev_serves_what_is_pushed_created_and_exposed() {
 
 #[test]
 fn server_is_a_member_without_a_node() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary folder");
     let mut command = Command::new(isopod());
     let any = "127.0.0.1:0";
     command.args(["server", "--init", "-o", "json", "--listen", any, "--peer-listen", any, "--data-dir"]);
-    command.arg(folder.path());
+    command.arg(directory.path());
     let mut running =
         Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts"));
     let mut banner = String::new();
@@ -251,7 +251,7 @@ fn server_is_a_member_without_a_node() {
 }
 
 #[test]
-fn a_folder_keeps_its_number_of_nodes() {
+fn a_data_directory_keeps_its_number_of_nodes() {
     let mut cluster = Cluster::start();
     cluster.kill();
     let mut more = command("dev", &Ranges::claim());

@@ -106,10 +106,10 @@ fn a_docker_pod_ends_as_its_program_does() {
         if running.is_empty() { Ok(()) } else { Err(running) }
     });
     assert_eq!(await_ended(&cluster, "who")["exitCode"].as_i64(), Some(3));
-    for (name, said) in [("who", "7\n8\n"), ("terminal", "begins\r\nends")] {
+    for (name, expected) in [("who", "7\n8\n"), ("terminal", "begins\r\nends")] {
         eventually("what was said is written", || {
             let log = cluster.kubectl(&["logs", name]).ok();
-            if log == said { Ok(()) } else { Err(format!("{log:?}")) }
+            if log == expected { Ok(()) } else { Err(format!("{log:?}")) }
         });
     }
 }
@@ -121,12 +121,12 @@ fn a_docker_pod_ends_as_its_program_does() {
 fn a_docker_container_beyond_its_memory_is_oom_killed() {
     let docker = Dockerd::start();
     let cluster = cluster(&docker);
-    let told = tempfile::tempdir().expect("a temporary folder");
-    let tell = |word| std::fs::write(told.path().join(word), "").expect("a file can be written");
+    let control_dir = tempfile::tempdir().expect("a temporary folder");
+    let tell = |word| std::fs::write(control_dir.path().join(word), "").expect("a file can be written");
     let eats = "hear() { until test -e /told/$1; do sleep 0.1; done; }; \
                 hear eat; dd if=/dev/zero of=/dev/null bs=64M count=9; ended=$?; hear end; exit $ended";
     let more = "    resources: {limits: {memory: 16Mi}}\n    volumeMounts: [{name: told, mountPath: /told}]";
-    let volume = format!("  volumes: [{{name: told, hostPath: {{path: {}}}}}]", told.path().display());
+    let volume = format!("  volumes: [{{name: told, hostPath: {{path: {}}}}}]", control_dir.path().display());
     run_script(&cluster, "hungry", eats, more, &format!("  restartPolicy: Never\n{volume}"));
     cluster.await_ready("hungry");
     tell("eat");
@@ -179,8 +179,8 @@ spec: {selector: {app: wasm}, ports: [{port: 80, targetPort: 81}]}
         cluster.kubectl(&["exec", "same", "--", "wget", "-q", "-O", "-", &url])
     };
     eventually("it serves", || match asked("localhost") {
-        answer if answer.stdout == "same\n" => Ok(()),
-        answer => Err(answer.stderr),
+        response if response.stdout == "same\n" => Ok(()),
+        response => Err(response.stderr),
     });
     assert_eq!(asked("web").ok(), "web\n");
     assert_eq!(cluster.field("pod/same", "{.status.containerStatuses[0].restartCount}"), "0");

@@ -152,9 +152,9 @@ fn a_node_that_dies_in_an_init_container_or_a_hook_goes_on_from_there() {
     let mut cluster = super::docker::cluster(&docker);
     let host = tempfile::tempdir().expect("a temporary folder");
     let file = |name: &str| host.path().join(name);
-    let said = || std::fs::read_to_string(file("said")).unwrap_or_default();
+    let output = || std::fs::read_to_string(file("said")).unwrap_or_default();
     let await_said = |word: &str| {
-        eventually(word, || if said().contains(word) { Ok(()) } else { Err(said()) });
+        eventually(word, || if output().contains(word) { Ok(()) } else { Err(output()) });
     };
     let wait_for = |word: &str, name: &str| {
         format!("[sh, -c, 'echo {word} >> /h/said; until [ -e /h/{name} ]; do sleep 0.1; done']")
@@ -184,7 +184,7 @@ spec:
     cluster.kill_and_restart();
     std::fs::write(file("prepared"), "").expect("it can be written");
     cluster.await_ready("long");
-    assert_eq!(said(), "preparing\n", "it runs once");
+    assert_eq!(output(), "preparing\n", "it runs once");
     assert_eq!(starts(&docker, "long"), 1);
 
     cluster.kubectl(&["delete", "pod", "long", "--wait=false"]).ok();

@@ -59,10 +59,10 @@ fn hooks_run_programs_in_a_docker_container() {
     let volume = format!("  volumes: [{{name: h, hostPath: {{path: {}}}}}]", host.path().display());
     run_script(&cluster, "hooked", SERVE, hooks, &volume);
     cluster.await_ready("hooked");
-    let said = || std::fs::read_to_string(host.path().join("hooks")).expect("a hook has written");
-    assert_eq!(said(), "started\n");
+    let output = || std::fs::read_to_string(host.path().join("hooks")).expect("a hook has written");
+    assert_eq!(output(), "started\n");
     cluster.kubectl(&["delete", "pod", "hooked", "--grace-period=30", "--timeout=60s"]).ok();
-    assert_eq!(said(), "started\nstopping\n");
+    assert_eq!(output(), "started\nstopping\n");
 
     let fails = "    lifecycle: {postStart: {exec: {command: [sh, -c, 'echo no; exit 3']}}}";
     run_script(&cluster, "refused", SERVE, fails, "");
@@ -79,7 +79,7 @@ fn kubectl_forwards_a_port_to_a_docker_pod() {
     cluster.await_ready("web");
     cluster.await_response("web", "/name");
     let forward = Forward::start(&cluster, "pod/web", 8080);
-    assert_eq!(forward.answer("/name"), "web\n");
+    assert_eq!(forward.get("/name"), "web\n");
     assert_eq!(forward.end(), "");
 }
 

@@ -8,15 +8,15 @@ use super::forwarding::Forward;
 
 /// The output of `command` in a container, once it succeeds.
 #[track_caller]
-fn said(cluster: &Cluster, pod: &str, command: &[&str]) -> String {
+fn exec_output(cluster: &Cluster, pod: &str, command: &[&str]) -> String {
     let args = [&["exec", pod, "--"], command].concat();
-    let mut said = String::new();
+    let mut output = String::new();
     eventually("the command succeeds", || {
-        let answer = cluster.kubectl(&args);
-        said = answer.stdout;
-        if answer.success { Ok(()) } else { Err(answer.stderr) }
+        let response = cluster.kubectl(&args);
+        output = response.stdout;
+        if response.success { Ok(()) } else { Err(response.stderr) }
     });
-    said
+    output
 }
 
 #[test]
@@ -62,7 +62,7 @@ spec: {{selector: {{app: nobody}}, ports: [{{port: 80}}]}}
 "
     ));
     cluster.await_field("statefulset/db", "{.status.readyReplicas}", "2");
-    let get = |url: &str| said(&cluster, "db-1", &["wget", "-q", "-O", "-", url]);
+    let get = |url: &str| exec_output(&cluster, "db-1", &["wget", "-q", "-O", "-", url]);
     assert_eq!(get("http://db-0.db:8080/name"), "db-0\n");
     let address = cluster.field("pod/db-0", "{.status.podIP}");
     assert_eq!(get(&format!("http://{address}:8080/name")), "db-0\n");
@@ -71,16 +71,16 @@ spec: {{selector: {{app: nobody}}, ports: [{{port: 80}}]}}
     assert!(get(&format!("http://{host}:{node_port}/name")).starts_with("db-"));
 
     let domain = "db.default.svc.cluster.local";
-    let found = said(&cluster, "db-1", &["nslookup", "-type=srv", &format!("_sql._tcp.{domain}")]);
+    let found = exec_output(&cluster, "db-1", &["nslookup", "-type=srv", &format!("_sql._tcp.{domain}")]);
     for member in ["db-0", "db-1"] {
         assert!(found.contains(&format!("0 100 8080 {member}.{domain}")), "{found}");
     }
-    let found = said(&cluster, "db-1", &["nslookup", &address]);
+    let found = exec_output(&cluster, "db-1", &["nslookup", &address]);
     assert!(found.contains(&format!("name = db-0.{domain}")), "{found}");
 
     // A Service without endpoints refuses connections, so a client that polls it by connecting does not proceed early.
-    let answer = cluster.kubectl(&["exec", "db-1", "--", "wget", "-q", "-O", "-", "http://nobody/"]);
-    assert!(answer.stderr.contains("Connection refused"), "{}", answer.stderr);
+    let response = cluster.kubectl(&["exec", "db-1", "--", "wget", "-q", "-O", "-", "http://nobody/"]);
+    assert!(response.stderr.contains("Connection refused"), "{}", response.stderr);
 }
 
 #[test]
@@ -94,12 +94,12 @@ fn a_port_is_forwarded_to_the_address_of_the_pod_and_else_to_its_localhost() {
     let address = "    env: [{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]";
     run_script(&cluster, "web", script, address, "");
     cluster.await_ready("web");
-    said(&cluster, "web", &["sh", "-c", "[ -e /tmp/up ]"]);
+    exec_output(&cluster, "web", &["sh", "-c", "[ -e /tmp/up ]"]);
     for port in [9090, 9091] {
-        assert_eq!(Forward::start(&cluster, "pod/web", port).answer("/name"), "web\n", "{port}");
+        assert_eq!(Forward::start(&cluster, "pod/web", port).get("/name"), "web\n", "{port}");
     }
     // Listening sockets, in the kernel's notation. No socket for a Service may be reachable through localhost.
-    let sockets = said(&cluster, "web", &["cat", "/proc/net/tcp"]);
+    let sockets = exec_output(&cluster, "web", &["cat", "/proc/net/tcp"]);
     let at_localhost = sockets.lines().filter(|line| line.contains(": 0100007F:") && line.contains(" 0A "));
     assert_eq!(at_localhost.count(), 1, "{sockets}");
 }
@@ -152,14 +152,14 @@ spec:
         |script: &str| cluster.kubectl(&["exec", "both", "-c", "docker", "--", "sh", "-c", script]).stdout;
     for port in [7001, 7002] {
         eventually("the command answers on localhost", || {
-            let said = inside(&format!("echo hi | nc -w 2 127.0.0.1 {port}"));
-            if said == "hi, hi\n" { Ok(()) } else { Err(said) }
+            let output = inside(&format!("echo hi | nc -w 2 127.0.0.1 {port}"));
+            if output == "hi, hi\n" { Ok(()) } else { Err(output) }
         });
     }
     // It echoes the query twice.
     eventually("the command answers datagrams on localhost", || {
-        let said = inside("nslookup -type=a example.com 127.0.0.1:7003");
-        if said.contains("Parse error") { Ok(()) } else { Err(said) }
+        let output = inside("nslookup -type=a example.com 127.0.0.1:7003");
+        if output.contains("Parse error") { Ok(()) } else { Err(output) }
     });
     let address = cluster.field("pod/both", "{.status.podIP}");
     let tell = format!("{address}:7002");
@@ -171,7 +171,7 @@ spec:
 
 #[test]
 #[ignore = "needs root"]
-fn a_pod_on_the_machines_network_is_told_that_it_does_not_get_the_clusters_names() {
+fn a_host_network_pod_is_warned_that_it_has_no_cluster_dns() {
     let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let spec = "  restartPolicy: Never\n  hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet";

@@ -110,10 +110,10 @@ fn a_drill_does_not_begin_what_the_cluster_cannot_stand() {
 }
 
 #[test]
-fn a_drill_begins_with_an_empty_folder_only() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    std::fs::write(folder.path().join("precious"), "mine").expect("it can be written");
-    let refused = run(Command::new(isopod()).arg("drill").arg("--data-dir").arg(folder.path()), "").err();
+fn a_drill_requires_an_empty_directory() {
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    std::fs::write(directory.path().join("precious"), "mine").expect("it can be written");
+    let refused = run(Command::new(isopod()).arg("drill").arg("--data-dir").arg(directory.path()), "").err();
     assert!(refused.contains("is not empty"), "{refused}");
-    assert!(folder.path().join("precious").exists());
+    assert!(directory.path().join("precious").exists());
 }

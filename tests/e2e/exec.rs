@@ -95,9 +95,9 @@ fn kubectl_copies_files_both_ways() {
     let cluster = cluster(&docker);
     cluster.apply(&TWO.replace("IMAGE", BUSYBOX));
     cluster.await_ready("two");
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary folder");
     let content: Vec<u8> = (0..3_000_000_u32).map(|at| ((at * 31) >> 3) as u8).collect();
-    let (there, back) = (folder.path().join("there"), folder.path().join("back"));
+    let (there, back) = (directory.path().join("there"), directory.path().join("back"));
     std::fs::create_dir(&there).expect("a folder can be made");
     std::fs::write(there.join("file"), &content).expect("a file can be written");
     cluster.kubectl(&["cp", &there.display().to_string(), "two:/tmp/copied", "-c", "second"]).ok();

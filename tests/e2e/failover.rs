@@ -116,19 +116,19 @@ fn a_scheduler_that_moves_with_the_leader_binds_each_pod_once() {
     plane.servers[0].kubectl(&["create", "deployment", "d", "--image=registry.local/none:v1"]).ok();
     for round in 1..=3 {
         let leader = plane.leader();
-        let asked = (leader + 1) % 3;
+        let survivor = (leader + 1) % 3;
         let wanted = 20 * round;
         // The new pods are unscheduled, or not yet created, when the leader dies.
-        plane.servers[asked].kubectl(&["scale", "deployment/d", &format!("--replicas={wanted}")]).ok();
+        plane.servers[survivor].kubectl(&["scale", "deployment/d", &format!("--replicas={wanted}")]).ok();
         plane.servers[leader].kill();
         eventually("all pods have a node", || {
             let path = r#"jsonpath={range .items[*]}{.spec.nodeName}{"\n"}{end}"#;
-            let nodes = plane.servers[asked].kubectl(&["get", "pods", "-o", path]).ok();
+            let nodes = plane.servers[survivor].kubectl(&["get", "pods", "-o", path]).ok();
             let bound = nodes.lines().filter(|node| !node.is_empty()).count();
             if bound == wanted { Ok(()) } else { Err(format!("{bound} of {wanted}")) }
         });
         plane.servers[leader].restart(&[]);
-        plane.servers[asked].await_voters(3);
+        plane.servers[survivor].await_voters(3);
         watches[leader] = Watch::start(&plane.servers[leader], &seen);
     }
     eventually("the watches have seen all", || {
@@ -147,27 +147,27 @@ fn controllers_that_move_with_the_leader_create_nothing_twice() {
     let seen = Seen::default();
     let mut watches: Vec<Watch> = plane.servers.iter().map(|server| Watch::start(server, &seen)).collect();
     run(plane.servers[0].kubectl_command().args(["apply", "-f", "-"]), WORKLOADS).ok();
-    let count = |plane: &ControlPlane, asked: usize| {
-        plane.servers[asked].kubectl(&["get", "pods", "-o", "name"]).ok().lines().count()
+    let count = |plane: &ControlPlane, survivor: usize| {
+        plane.servers[survivor].kubectl(&["get", "pods", "-o", "name"]).ok().lines().count()
     };
     for round in 1..=4 {
         let leader = plane.leader();
-        let asked = (leader + 1) % 3;
+        let survivor = (leader + 1) % 3;
         let wanted = 2 + 8 * round;
         // The work is in progress, or not yet started, when the leader dies.
         for (kind, field) in
             [("deployment/d", "replicas"), ("statefulset/s", "replicas"), ("job/j", "parallelism")]
         {
             let patch = format!("{{\"spec\":{{\"{field}\":{wanted}}}}}");
-            plane.servers[asked].kubectl(&["patch", kind, "--type=merge", "-p", &patch]).ok();
+            plane.servers[survivor].kubectl(&["patch", kind, "--type=merge", "-p", &patch]).ok();
         }
         plane.servers[leader].kill();
-        eventually("all pods are there", || match count(&plane, asked) {
+        eventually("all pods are there", || match count(&plane, survivor) {
             there if there == 3 * wanted => Ok(()),
             there => Err(format!("{there} of {}", 3 * wanted)),
         });
         plane.servers[leader].restart(&[]);
-        plane.servers[asked].await_voters(3);
+        plane.servers[survivor].await_voters(3);
         watches[leader] = Watch::start(&plane.servers[leader], &seen);
         eventually("the new watch has begun", || {
             let added = seen.events("ADDED").len();

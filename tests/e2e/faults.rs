@@ -58,9 +58,9 @@ fn a_leader_that_was_stopped_and_goes_on_serves_nothing_stale() {
 fn a_bit_that_flips_in_memory_is_found_and_the_member_fetches_everything_again() {
     let plane = ControlPlane::start(3);
     let odd = (plane.leader() + 1) % 3;
-    let asked = (odd + 1) % 3;
+    let survivor = (odd + 1) % 3;
     let written = "--from-literal=a=as-it-was-written";
-    plane.servers[asked].kubectl(&["create", "configmap", "fragile", written]).ok();
+    plane.servers[survivor].kubectl(&["create", "configmap", "fragile", written]).ok();
     // A successful read shows that this member has the object.
     plane.servers[odd].kubectl(&["get", "configmap", "fragile"]).ok();
     let history = History::begin(&plane.servers);
@@ -68,14 +68,14 @@ fn a_bit_that_flips_in_memory_is_found_and_the_member_fetches_everything_again()
     assert!(places > 0, "the value is nowhere in memory");
     // Until the value is replaced, only the full memory check, which runs once a minute, would detect the corruption.
     let replaced = r#"{"data":{"a":"replaced"}}"#;
-    plane.servers[asked].kubectl(&["patch", "configmap", "fragile", "--type=merge", "-p", replaced]).ok();
+    plane.servers[survivor].kubectl(&["patch", "configmap", "fragile", "--type=merge", "-p", replaced]).ok();
     eventually("the member finds out and begins again", || {
         let log = plane.servers[odd].log();
         let parts = ["differs from the majority", "restarting member to recover its state"];
         if parts.iter().all(|part| log.contains(part)) { Ok(()) } else { Err(log) }
     });
     history.await_writes();
-    plane.servers[asked].await_voters(3);
+    plane.servers[survivor].await_voters(3);
     let found = plane.servers[odd].kubectl(&["get", "configmap", "fragile", "-o", "jsonpath={.data.a}"]).ok();
     assert_eq!(found, "replaced");
     history.end();
@@ -88,16 +88,16 @@ fn a_flipped_byte_on_the_disk_is_found_and_the_member_is_sent_everything_again()
         plane.servers[0].kubectl(&["create", "configmap", &format!("kept-{number}")]).ok();
     }
     let damaged = (plane.leader() + 1) % 3;
-    let asked = (damaged + 1) % 3;
+    let survivor = (damaged + 1) % 3;
     let dir = plane.servers[damaged].data_dir().to_owned();
     let history = History::begin(&plane.servers);
     plane.servers[damaged].kill();
     let file = newest_segment(&dir.join("store"));
     flip_bit(&file);
-    plane.servers[asked].kubectl(&["create", "configmap", "meanwhile"]).ok();
+    plane.servers[survivor].kubectl(&["create", "configmap", "meanwhile"]).ok();
 
     plane.servers[damaged].restart(&[]);
-    plane.servers[asked].await_voters(3);
+    plane.servers[survivor].await_voters(3);
     let (name, log) =
         (file.file_name().expect("it is a file").to_string_lossy(), plane.servers[damaged].log());
     assert!(log.contains(&format!("{name} is damaged at offset")), "{log}");
@@ -108,7 +108,7 @@ fn a_flipped_byte_on_the_disk_is_found_and_the_member_is_sent_everything_again()
     // An operator who distrusts a member's data can also force a reseed.
     plane.servers[damaged].kill();
     plane.servers[damaged].restart(&["--reseed"]);
-    plane.servers[asked].await_voters(3);
+    plane.servers[survivor].await_voters(3);
     assert_kept(&plane.servers[damaged], &kept);
     history.end();
 }
@@ -192,11 +192,11 @@ fn a_leader_with_a_full_disk_holds_up_nobody_and_catches_up_when_there_is_space(
 
 #[test]
 fn a_member_whose_log_cannot_be_written_goes_on() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary folder");
     // The second start tries to log a note about `--init`.
     for name in ["founded", "continued"] {
         let server =
-            Server::start_with_full_log(&folder.path().join("data"), &StartMode::Init).expect("it starts");
+            Server::start_with_full_log(&directory.path().join("data"), &StartMode::Init).expect("it starts");
         server.await_failing_checks(&[]);
         server.kubectl(&["create", "configmap", name]).ok();
     }
@@ -206,8 +206,8 @@ fn a_member_whose_log_cannot_be_written_goes_on() {
 /// an outcome.
 #[track_caller]
 fn fill<T>(server: &Server, mut seen: impl FnMut(Outcome) -> Option<T>) -> T {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let large = folder.path().join("large");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let large = directory.path().join("large");
     fs::write(&large, vec![b'x'; 900 << 10]).expect("it can be written");
     let from_file = format!("--from-file={}", large.display());
     let found = (0..200).find_map(|number| {

@@ -20,8 +20,8 @@ impl Forward {
         kubectl.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut kubectl = kubectl.spawn().expect("kubectl starts");
         let mut line = String::new();
-        let mut told = BufReader::new(kubectl.stdout.take().expect("piped"));
-        told.read_line(&mut line).expect("it says where it listens");
+        let mut pipe = BufReader::new(kubectl.stdout.take().expect("piped"));
+        pipe.read_line(&mut line).expect("it says where it listens");
         let address = line.strip_prefix("Forwarding from ").and_then(|rest| rest.split(' ').next());
         let Some(address) = address.map(str::to_owned) else {
             kubectl.kill().expect("kubectl can be ended");
@@ -29,7 +29,7 @@ impl Forward {
             panic!("{line}{}", String::from_utf8_lossy(&error));
         };
         // Its pipe must stay open, because it prints a line for every connection.
-        std::thread::spawn(move || told.lines().for_each(drop));
+        std::thread::spawn(move || pipe.lines().for_each(drop));
         Self { kubectl, address }
     }
 
@@ -40,7 +40,7 @@ impl Forward {
     }
 
     #[track_caller]
-    pub(super) fn answer(&self, path: &str) -> String {
+    pub(super) fn get(&self, path: &str) -> String {
         let output = self.curl(path).wait_with_output().expect("curl ends");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -75,7 +75,7 @@ fn a_privileged_port_is_forwarded_and_proxied_by_a_node_without_root() {
     cluster.await_ready("web");
     cluster.await_event("web", "may not bind ports below 1024");
 
-    assert_eq!(Forward::start(&cluster, "pod/web", 80).answer("/large?1000000").len(), 1_000_000);
+    assert_eq!(Forward::start(&cluster, "pod/web", 80).get("/large?1000000").len(), 1_000_000);
     let proxied =
         cluster.kubectl(&["get", "--raw", "/api/v1/namespaces/default/pods/web/proxy/request"]).ok();
     assert!(proxied.contains(" /request\n"), "{proxied}");
@@ -95,13 +95,13 @@ fn kubectl_forwards_a_port_to_a_pod_and_to_a_service() {
     let asked: Vec<Child> = (0..8).map(|at| service.curl(&format!("/{at}"))).collect();
     for (at, curl) in asked.into_iter().enumerate() {
         let output = curl.wait_with_output().expect("curl ends");
-        let answer = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(answer.contains(&format!("You asked for /{at}")), "{answer}");
+        let response = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(response.contains(&format!("You asked for /{at}")), "{response}");
     }
 
     const BYTES: usize = 5_000_000;
     let pod = Forward::start(&cluster, "pod/unruly", 80);
-    assert_eq!(pod.answer(&format!("/large?{BYTES}")).len(), BYTES);
+    assert_eq!(pod.get(&format!("/large?{BYTES}")).len(), BYTES);
     assert_eq!(pod.end(), "");
 }
 
@@ -139,6 +139,6 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: ann}]
     );
     let error = cluster.kubectl(&["port-forward", "pod/unruly", ":80", "--as=ann"]).err();
     assert!(error.contains("cannot create resource \"pods/portforward\""), "{error}");
-    let answer = cluster.curl_api(&[], "/api/v1/namespaces/default/pods/unruly/portforward");
-    assert!(answer.contains("Upgrade request required"), "{answer}");
+    let response = cluster.curl_api(&[], "/api/v1/namespaces/default/pods/unruly/portforward");
+    assert!(response.contains("Upgrade request required"), "{response}");
 }

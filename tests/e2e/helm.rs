@@ -11,10 +11,10 @@ pub(crate) fn helm(cluster: &Cluster, args: &[&str]) -> Outcome {
     let home = cluster.data_dir().join("helm");
     let mut command = Command::new(tool("helm"));
     command.env("KUBECONFIG", cluster.banner_field("kubeconfig"));
-    for (name, folder) in
+    for (name, directory) in
         [("HELM_CACHE_HOME", "cache"), ("HELM_CONFIG_HOME", "config"), ("HELM_DATA_HOME", "data")]
     {
-        command.env(name, home.join(folder));
+        command.env(name, home.join(directory));
     }
     run(command.args(args), "")
 }

@@ -27,16 +27,16 @@ const OBJECTS: usize = 3;
 const CLIENTS: usize = 4;
 
 /// A client's pause between two calls, which leaves CPU time for the members.
-const THINK: Duration = Duration::from_millis(15);
+const THINK_TIME: Duration = Duration::from_millis(15);
 
 /// The watch switches to another member after this many events, which is a few times in the shortest history.
-const WATCHED_AT_ONE: usize = 6;
+const EVENTS_PER_MEMBER: usize = 6;
 
 /// Timeout of a call; after it the outcome is unknown.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State shared by all clients.
-struct Common {
+struct Shared {
     stop: AtomicBool,
     /// A logical clock that orders events; each reading increments it.
     clock: AtomicU64,
@@ -47,16 +47,16 @@ struct Common {
 
 /// One call and its result, as the client observed it.
 #[derive(Debug, Clone, Copy)]
-struct Told {
+struct Record {
     object: usize,
     act: Act,
-    fate: Fate,
+    result: CallResult,
     begun: u64,
     ended: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum CallResult {
     /// The call succeeded, with this `resourceVersion`.
     Done(u64),
     /// The object had changed since the client last saw it.
@@ -69,11 +69,11 @@ enum Fate {
 /// The running clients.
 pub(crate) struct History {
     runtime: Runtime,
-    common: Arc<Common>,
-    clients: Vec<JoinHandle<Vec<Told>>>,
+    shared: Arc<Shared>,
+    clients: Vec<JoinHandle<Vec<Record>>>,
     observer: Observer,
     kubeconfigs: Vec<PathBuf>,
-    first: Vec<Told>,
+    first: Vec<Record>,
 }
 
 impl History {
@@ -82,19 +82,19 @@ impl History {
     pub(crate) fn begin(servers: &[Server]) -> History {
         let runtime = Runtime::new().expect("a runtime can be made");
         let kubeconfigs: Vec<PathBuf> = servers.iter().map(Server::kubeconfig).collect();
-        let common = Arc::new(Common {
+        let shared = Arc::new(Shared {
             stop: AtomicBool::new(false),
             clock: AtomicU64::new(0),
             values: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
         });
-        let first = runtime.block_on(create(&kubeconfigs[0], &common));
-        let from = first.iter().filter_map(|told| told.revision()).min().expect("they were created") - 1;
-        let observer = Observer::start(runtime.handle(), kubeconfigs.clone(), from, WATCHED_AT_ONE);
+        let first = runtime.block_on(create(&kubeconfigs[0], &shared));
+        let from = first.iter().filter_map(|record| record.revision()).min().expect("they were created") - 1;
+        let observer = Observer::start(runtime.handle(), kubeconfigs.clone(), from, EVENTS_PER_MEMBER);
         let clients = (0..CLIENTS)
-            .map(|number| runtime.spawn(run(number, kubeconfigs.clone(), common.clone())))
+            .map(|number| runtime.spawn(run(number, kubeconfigs.clone(), shared.clone())))
             .collect();
-        History { runtime, common, clients, observer, kubeconfigs, first }
+        History { runtime, shared, clients, observer, kubeconfigs, first }
     }
 
     /// The runtime, for running further observers.
@@ -105,9 +105,9 @@ impl History {
     /// Waits until a few more writes have been acknowledged.
     #[track_caller]
     pub(crate) fn await_writes(&self) {
-        let before = self.common.acknowledged.load(Ordering::Relaxed);
+        let before = self.shared.acknowledged.load(Ordering::Relaxed);
         eventually("writes go on", || {
-            let now = self.common.acknowledged.load(Ordering::Relaxed);
+            let now = self.shared.acknowledged.load(Ordering::Relaxed);
             if now >= before + 3 { Ok(()) } else { Err(format!("{} since", now - before)) }
         });
     }
@@ -115,30 +115,34 @@ impl History {
     /// Stops the clients and checks the history. All members must be up. Returns the changes that the watch observed.
     #[track_caller]
     pub(crate) fn end(self) -> Seen {
-        let History { runtime, common, clients, observer, kubeconfigs, first } = self;
-        common.stop.store(true, Ordering::Relaxed);
-        let mut told = first;
+        let History { runtime, shared, clients, observer, kubeconfigs, first } = self;
+        shared.stop.store(true, Ordering::Relaxed);
+        let mut records = first;
         for client in clients {
-            told.extend(runtime.block_on(client).expect("no client panics"));
+            records.extend(runtime.block_on(client).expect("no client panics"));
         }
-        let last = runtime.block_on(last_write(&kubeconfigs[0], &common));
-        told.push(last);
+        let last = runtime.block_on(last_write(&kubeconfigs[0], &shared));
+        records.push(last);
         for kubeconfig in &kubeconfigs {
-            told.extend(runtime.block_on(read_all(kubeconfig, &common)));
+            records.extend(runtime.block_on(read_all(kubeconfig, &shared)));
         }
         let seen = observer.end_at(last.revision().expect("the last write is done"));
         assert_eq!(seen.compacted, 0, "nothing is so old that it would be forgotten");
-        check(&told, &seen.changes);
-        let unknown = told.iter().filter(|told| told.fate == Fate::Unknown).count();
-        eprintln!("{} calls, {unknown} of unknown outcome; {} changes seen", told.len(), seen.changes.len());
+        check(&records, &seen.changes);
+        let unknown = records.iter().filter(|record| record.result == CallResult::Unknown).count();
+        eprintln!(
+            "{} calls, {unknown} of unknown outcome; {} changes seen",
+            records.len(),
+            seen.changes.len()
+        );
         seen
     }
 }
 
-impl Told {
+impl Record {
     fn revision(&self) -> Option<u64> {
-        match (self.act, self.fate) {
-            (Act::Write(_) | Act::Swap { .. }, Fate::Done(revision)) => Some(revision),
+        match (self.act, self.result) {
+            (Act::Write(_) | Act::Swap { .. }, CallResult::Done(revision)) => Some(revision),
             _ => None,
         }
     }
@@ -169,8 +173,8 @@ fn value_of(object: &ConfigMap) -> Value {
     value.and_then(|value| value.parse().ok()).expect("every shared object has a number")
 }
 
-impl Common {
-    fn moment(&self) -> u64 {
+impl Shared {
+    fn tick(&self) -> u64 {
         self.clock.fetch_add(1, Ordering::SeqCst)
     }
 
@@ -179,55 +183,55 @@ impl Common {
     }
 }
 
-async fn create(kubeconfig: &std::path::Path, common: &Common) -> Vec<Told> {
+async fn create(kubeconfig: &std::path::Path, shared: &Shared) -> Vec<Record> {
     let api = Api::<ConfigMap>::namespaced(client(kubeconfig).await, "default");
-    let mut told = Vec::new();
+    let mut records = Vec::new();
     for number in 0..OBJECTS {
-        let (begun, value) = (common.moment(), common.next_value());
+        let (begun, value) = (shared.tick(), shared.next_value());
         let created = api.create(&PostParams::default(), &object(number, value, None)).await;
         let revision = revision_of(&created.expect("it is created"));
-        let (act, ended) = (Act::Write(value), common.moment());
-        told.push(Told { object: number, act, fate: Fate::Done(revision), begun, ended });
+        let (act, ended) = (Act::Write(value), shared.tick());
+        records.push(Record { object: number, act, result: CallResult::Done(revision), begun, ended });
     }
-    told
+    records
 }
 
 /// A final write, ordered after all others.
-async fn last_write(kubeconfig: &std::path::Path, common: &Common) -> Told {
+async fn last_write(kubeconfig: &std::path::Path, shared: &Shared) -> Record {
     let mut client = Caller::new(0, std::slice::from_ref(&kubeconfig.to_owned())).await;
-    client.write(0, None, common).await
+    client.write(0, None, shared).await
 }
 
 /// Reads the final state from one member.
-async fn read_all(kubeconfig: &std::path::Path, common: &Common) -> Vec<Told> {
+async fn read_all(kubeconfig: &std::path::Path, shared: &Shared) -> Vec<Record> {
     let mut client = Caller::new(0, std::slice::from_ref(&kubeconfig.to_owned())).await;
-    let mut told = Vec::new();
+    let mut records = Vec::new();
     for object in 0..OBJECTS {
-        told.push(client.read(object, common).await.expect("a member that is well answers"));
+        records.push(client.read(object, shared).await.expect("a member that is well answers"));
     }
-    told
+    records
 }
 
-async fn run(number: usize, kubeconfigs: Vec<PathBuf>, common: Arc<Common>) -> Vec<Told> {
+async fn run(number: usize, kubeconfigs: Vec<PathBuf>, shared: Arc<Shared>) -> Vec<Record> {
     let mut caller = Caller::new(number, &kubeconfigs).await;
-    let mut told = Vec::new();
+    let mut records = Vec::new();
     for turn in number.. {
-        if common.stop.load(Ordering::Relaxed) {
+        if shared.stop.load(Ordering::Relaxed) {
             break;
         }
         let object = turn % OBJECTS;
         let call = match turn % 4 {
-            0 | 2 => caller.read(object, &common).await,
-            1 => Some(caller.write(object, None, &common).await),
-            _ => Some(caller.write(object, caller.seen[object].clone(), &common).await),
+            0 | 2 => caller.read(object, &shared).await,
+            1 => Some(caller.write(object, None, &shared).await),
+            _ => Some(caller.write(object, caller.seen[object].clone(), &shared).await),
         };
-        if call.is_none_or(|told| matches!(told.fate, Fate::Unknown | Fate::Denied)) {
-            caller.go_on_elsewhere();
+        if call.is_none_or(|record| matches!(record.result, CallResult::Unknown | CallResult::Denied)) {
+            caller.switch_member();
         }
-        told.extend(call);
-        tokio::time::sleep(THINK).await;
+        records.extend(call);
+        tokio::time::sleep(THINK_TIME).await;
     }
-    told
+    records
 }
 
 /// A client that uses one member at a time.
@@ -247,45 +251,45 @@ impl Caller {
         Caller { at: at % members.len(), members, seen: vec![None; OBJECTS] }
     }
 
-    fn go_on_elsewhere(&mut self) {
+    fn switch_member(&mut self) {
         self.at = (self.at + 1) % self.members.len();
     }
 
     /// Returns `None` for a failed read, which provides no information.
-    async fn read(&mut self, object: usize, common: &Common) -> Option<Told> {
-        let begun = common.moment();
+    async fn read(&mut self, object: usize, shared: &Shared) -> Option<Record> {
+        let begun = shared.tick();
         let call = tokio::time::timeout(CALL_TIMEOUT, self.members[self.at].get(&name(object))).await;
         let found = call.ok()?.ok()?;
         self.note(object, &found);
-        let (act, ended) = (Act::Read(value_of(&found)), common.moment());
-        Some(Told { object, act, fate: Fate::Done(revision_of(&found)), begun, ended })
+        let (act, ended) = (Act::Read(value_of(&found)), shared.tick());
+        Some(Record { object, act, result: CallResult::Done(revision_of(&found)), begun, ended })
     }
 
     /// Writes a new value. With `seen`, the write is conditional on that version.
-    async fn write(&mut self, number: usize, seen: Option<(Value, String)>, common: &Common) -> Told {
-        let to = common.next_value();
+    async fn write(&mut self, number: usize, seen: Option<(Value, String)>, shared: &Shared) -> Record {
+        let to = shared.next_value();
         let act = match &seen {
             Some((from, _)) => Act::Swap { from: *from, to },
             None => Act::Write(to),
         };
         let wanted = object(number, to, seen.map(|(_, version)| version));
-        let (begun, params) = (common.moment(), PostParams::default());
+        let (begun, params) = (shared.tick(), PostParams::default());
         let name = name(number);
         let call = self.members[self.at].replace(&name, &params, &wanted);
-        let fate = match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        let result = match tokio::time::timeout(CALL_TIMEOUT, call).await {
             Ok(Ok(written)) => {
-                common.acknowledged.fetch_add(1, Ordering::Relaxed);
+                shared.acknowledged.fetch_add(1, Ordering::Relaxed);
                 self.note(number, &written);
-                Fate::Done(revision_of(&written))
+                CallResult::Done(revision_of(&written))
             }
             Ok(Err(kube::Error::Api(status))) => match (status.code, act) {
-                (409, Act::Swap { .. }) => Fate::Conflict,
-                (400..500, _) => Fate::Denied,
-                _ => Fate::Unknown,
+                (409, Act::Swap { .. }) => CallResult::Conflict,
+                (400..500, _) => CallResult::Denied,
+                _ => CallResult::Unknown,
             },
-            _ => Fate::Unknown,
+            _ => CallResult::Unknown,
         };
-        Told { object: number, act, fate, begun, ended: common.moment() }
+        Record { object: number, act, result, begun, ended: shared.tick() }
     }
 
     fn note(&mut self, object: usize, found: &ConfigMap) {
@@ -297,10 +301,10 @@ impl Caller {
 /// Checks that every acknowledged write happened once, at its reported revision; that no unrequested or rejected write
 /// happened; and that the calls are linearizable.
 #[track_caller]
-fn check(told: &[Told], changes: &[Change]) {
+fn check(records: &[Record], changes: &[Change]) {
     for object in 0..OBJECTS {
         let name = name(object);
-        let told: Vec<&Told> = told.iter().filter(|told| told.object == object).collect();
+        let records: Vec<&Record> = records.iter().filter(|record| record.object == object).collect();
         let changes = changes.iter().filter(|change| change.name == name);
         let mut happened = BTreeMap::new();
         for change in changes {
@@ -308,16 +312,18 @@ fn check(told: &[Told], changes: &[Change]) {
             let before = happened.insert(value, change.revision);
             assert_eq!(before, None, "{name}: {value} was written twice");
         }
-        let asked = told.iter().filter(|told| matches!(told.fate, Fate::Done(_) | Fate::Unknown));
-        let asked: BTreeSet<Value> = asked.filter_map(|told| told.value()).collect();
-        let phantoms: Vec<_> = happened.keys().filter(|value| !asked.contains(value)).collect();
+        let requested = records
+            .iter()
+            .filter(|record| matches!(record.result, CallResult::Done(_) | CallResult::Unknown));
+        let requested: BTreeSet<Value> = requested.filter_map(|record| record.value()).collect();
+        let phantoms: Vec<_> = happened.keys().filter(|value| !requested.contains(value)).collect();
         assert!(phantoms.is_empty(), "{name}: nobody wrote {phantoms:?}, or it was refused");
-        for told in &told {
-            if let (Some(revision), Some(value)) = (told.revision(), told.value()) {
-                assert_eq!(happened.get(&value), Some(&revision), "{name}: {told:?} was acknowledged");
+        for record in &records {
+            if let (Some(revision), Some(value)) = (record.revision(), record.value()) {
+                assert_eq!(happened.get(&value), Some(&revision), "{name}: {record:?} was acknowledged");
             }
         }
-        let calls: Vec<Call> = told.iter().filter_map(|told| told.call(&happened)).collect();
+        let calls: Vec<Call> = records.iter().filter_map(|record| record.call(&happened)).collect();
         match linearizability::check(&calls) {
             Verdict::Linearizable => {}
             Verdict::Impossible(at) => panic!("{name}: nothing explains {:?}", calls[at]),
@@ -326,16 +332,16 @@ fn check(told: &[Told], changes: &[Change]) {
     }
 }
 
-impl Told {
+impl Record {
     /// Converts the call for the checker. A write of unknown outcome that no watch has seen never happened.
     fn call(&self, happened: &BTreeMap<Value, u64>) -> Option<Call> {
-        let (outcome, ended) = match self.fate {
-            Fate::Done(_) => (Outcome::Done, self.ended),
-            Fate::Conflict => (Outcome::Refused, self.ended),
-            Fate::Unknown if self.value().is_some_and(|value| happened.contains_key(&value)) => {
+        let (outcome, ended) = match self.result {
+            CallResult::Done(_) => (Outcome::Done, self.ended),
+            CallResult::Conflict => (Outcome::Refused, self.ended),
+            CallResult::Unknown if self.value().is_some_and(|value| happened.contains_key(&value)) => {
                 (Outcome::Unknown, u64::MAX)
             }
-            Fate::Denied | Fate::Unknown => return None,
+            CallResult::Denied | CallResult::Unknown => return None,
         };
         Some(Call { act: self.act, outcome, begun: self.begun, ended })
     }
@@ -343,7 +349,7 @@ impl Told {
 
 #[test]
 fn a_history_that_lost_a_write_or_has_one_too_many_is_seen() {
-    let told = |act, fate, begun| Told { object: 0, act, fate, begun, ended: begun + 1 };
+    let record = |act, result, begun| Record { object: 0, act, result, begun, ended: begun + 1 };
     let change = |revision, value: Value| Change {
         revision,
         name: name(0),
@@ -351,15 +357,15 @@ fn a_history_that_lost_a_write_or_has_one_too_many_is_seen() {
         deleted: false,
     };
     let written = [
-        told(Act::Write(1), Fate::Done(5), 1),
-        told(Act::Write(2), Fate::Unknown, 3),
-        told(Act::Swap { from: 1, to: 3 }, Fate::Conflict, 5),
-        told(Act::Read(2), Fate::Done(6), 7),
+        record(Act::Write(1), CallResult::Done(5), 1),
+        record(Act::Write(2), CallResult::Unknown, 3),
+        record(Act::Swap { from: 1, to: 3 }, CallResult::Conflict, 5),
+        record(Act::Read(2), CallResult::Done(6), 7),
     ];
     check(&written, &[change(5, 1), change(6, 2)]);
     let fails = |changes: &[Change]| {
-        let (told, changes) = (written.to_vec(), changes.to_vec());
-        std::panic::catch_unwind(move || check(&told, &changes)).is_err()
+        let (records, changes) = (written.to_vec(), changes.to_vec());
+        std::panic::catch_unwind(move || check(&records, &changes)).is_err()
     };
     assert!(fails(&[change(6, 2)]), "an acknowledged write is missing");
     assert!(fails(&[change(5, 1), change(6, 2), change(7, 3)]), "a refused write happened");

@@ -30,7 +30,7 @@ fn hello(cluster: &Cluster) {
 }
 
 #[test]
-fn a_component_runs_among_more_services_than_it_could_be_told_of() {
+fn a_component_runs_among_more_services_than_its_environment_can_list() {
     let cluster = Cluster::start();
     cluster.push_guest("tool");
     // With 5,000 variables a component traps as soon as it reads one.
@@ -40,9 +40,9 @@ fn a_component_runs_among_more_services_than_it_could_be_told_of() {
         .kubectl(&["run", "p", image, "--restart=Never", "--env=WANTED=$(S_1_SERVICE_PORT)", "--", "env"])
         .ok();
     cluster.await_field("pod/p", "{.status.phase}", "Succeeded");
-    let told = cluster.kubectl(&["logs", "p"]).ok();
-    assert!(told.contains("WANTED=2000") && told.contains("KUBERNETES_SERVICE_HOST="), "{told}");
-    assert!(!told.contains("S_2_"), "{told}");
+    let log = cluster.kubectl(&["logs", "p"]).ok();
+    assert!(log.contains("WANTED=2000") && log.contains("KUBERNETES_SERVICE_HOST="), "{log}");
+    assert!(!log.contains("S_2_"), "{log}");
     let event = cluster.await_event("p", "TooManyServiceLinks");
     assert!(event.contains("enableServiceLinks: false"), "{event}");
 }

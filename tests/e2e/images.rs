@@ -116,7 +116,7 @@ fn a_registry_that_lies_to_docker_is_found_out() {
 
 #[test]
 #[ignore = "needs root"]
-fn each_reason_why_there_is_no_image_is_told() {
+fn each_reason_for_a_missing_image_is_reported() {
     let docker = Dockerd::start();
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add_index("foreign", "s390x", &docker.busybox());

@@ -35,11 +35,11 @@ fn instances_and_configuration_follow_the_annotations_of_the_pod() {
         if reason.contains("configmap \"settings\" not found") { Ok(()) } else { Err(reason) }
     });
     cluster.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\ndata: {color: green}\n");
-    let told = eventually("the pod answers", || match cluster.curl("kept", "default", "/config?color") {
-        (200, told) => Ok(told),
-        (status, told) => Err(format!("{status} {told}")),
+    let body = eventually("the pod answers", || match cluster.curl("kept", "default", "/config?color") {
+        (200, body) => Ok(body),
+        (status, body) => Err(format!("{status} {body}")),
     });
-    assert_eq!(told, "[(\"color\", \"green\")] Ok(Some(\"green\"))\n");
+    assert_eq!(body, "[(\"color\", \"green\")] Ok(Some(\"green\"))\n");
     eventually("an instance answers again", || match cluster.curl("kept", "default", "/count") {
         (200, count) if count != "0\n" => Ok(()),
         other => Err(format!("{other:?}")),

@@ -14,13 +14,13 @@ use isopod_tests::{Ranges, eventually, run};
 
 #[test]
 fn a_node_joins_with_a_token_runs_pods_and_needs_none_to_start_again() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary folder");
     let ranges = Ranges::claim();
     let [_, pods, _, services] = ranges.args() else { panic!("two ranges with their flags") };
     let begin = StartMode::InitWith(vec!["--service-cidr".into(), services.clone()]);
-    let server = Server::start(&folder.path().join("server"), &begin).expect("it starts");
+    let server = Server::start(&directory.path().join("server"), &begin).expect("it starts");
     let (api, token) = (server.api(), token(&server, "node"));
-    let data_dir = folder.path().join("node");
+    let data_dir = directory.path().join("node");
     let joining = ["--server", &api, "--token", &token, "--name", "n1", "--pod-cidr", pods];
     let node = Node::start(&data_dir, &joining);
     await_ready(&server, "n1", "True");
@@ -41,7 +41,7 @@ fn a_node_joins_with_a_token_runs_pods_and_needs_none_to_start_again() {
     });
 
     // An existing node's name cannot be reused, and pod ranges must not overlap.
-    let other = folder.path().join("other");
+    let other = directory.path().join("other");
     let refused = run(&mut Node::command(&other, &joining), "").err();
     assert!(refused.contains("node n1 already exists"), "{refused}");
     let overlapping = ["--server", &api, "--token", &token, "--name", "n2", "--pod-cidr", pods];
@@ -51,11 +51,11 @@ fn a_node_joins_with_a_token_runs_pods_and_needs_none_to_start_again() {
 }
 
 #[test]
-fn a_node_that_may_not_join_is_told_why() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = Server::start(&folder.path().join("server"), &StartMode::Init).expect("it starts");
+fn a_rejected_node_gets_the_reason() {
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let server = Server::start(&directory.path().join("server"), &StartMode::Init).expect("it starts");
     let (api, for_servers, for_nodes) = (server.api(), token(&server, "server"), token(&server, "node"));
-    let data_dir = folder.path().join("node");
+    let data_dir = directory.path().join("node");
     let refused = |args: &[&str]| run(&mut Node::command(&data_dir, args), "").err();
     let error = refused(&[]);
     assert!(error.contains("isopod token create --role node"), "{error}");
@@ -68,15 +68,15 @@ fn a_node_that_may_not_join_is_told_why() {
     let error = refused(&["--server", "127.0.0.1:1", "--token", &for_nodes, "--name", "n"]);
     assert!(error.contains("cannot connect to 127.0.0.1:1"), "{error}");
     // A token of another cluster: its CA hash does not match, so the secret is never sent.
-    let stranger = Server::start(&folder.path().join("stranger"), &StartMode::Init).expect("it starts");
-    let error = refused(&["--server", &stranger.api(), "--token", &for_nodes, "--name", "n"]);
+    let foreign = Server::start(&directory.path().join("stranger"), &StartMode::Init).expect("it starts");
+    let error = refused(&["--server", &foreign.api(), "--token", &for_nodes, "--name", "n"]);
     assert!(error.contains("is not trusted"), "{error}");
     assert!(!data_dir.join("node.json").exists());
 }
 
 /// Proxies `connections` connections to `target`. On the first, only the TLS handshake is passed back: the response is
 /// read and discarded, and then the connection is closed.
-fn forgetful(target: String, connections: usize) -> (String, std::thread::JoinHandle<()>) {
+fn lossy_proxy(target: String, connections: usize) -> (String, std::thread::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();
     let passing = std::thread::spawn(move || {
@@ -90,12 +90,12 @@ fn forgetful(target: String, connections: usize) -> (String, std::thread::JoinHa
 }
 
 /// A response is longer than this; the TLS messages that follow the handshake are not.
-const ANSWER_BYTES_MIN: usize = 1000;
+const RESPONSE_BYTES_MIN: usize = 1000;
 
-fn pass(client: &TcpStream, server: &TcpStream, forgets: bool) {
-    let spoken = Arc::new(AtomicU32::new(0));
+fn pass(client: &TcpStream, server: &TcpStream, drops_response: bool) {
+    let client_writes = Arc::new(AtomicU32::new(0));
     let clone = |stream: &TcpStream| stream.try_clone().expect("a socket can be shared");
-    let (mut from, mut to, counter) = (clone(client), clone(server), spoken.clone());
+    let (mut from, mut to, counter) = (clone(client), clone(server), client_writes.clone());
     let there = std::thread::spawn(move || {
         let mut buffer = [0; 16 << 10];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
@@ -107,13 +107,13 @@ fn pass(client: &TcpStream, server: &TcpStream, forgets: bool) {
         // It may be closed already.
         drop(to.shutdown(Shutdown::Write));
     });
-    let (mut buffer, mut forgotten) = ([0; 16 << 10], 0);
+    let (mut buffer, mut dropped) = ([0; 16 << 10], 0);
     let (mut from, mut to) = (clone(server), clone(client));
     while let Ok(length @ 1..) = from.read(&mut buffer) {
         // The client's first write is its ClientHello.
-        if forgets && spoken.load(Ordering::SeqCst) > 1 {
-            forgotten += length;
-            if forgotten > ANSWER_BYTES_MIN {
+        if drops_response && client_writes.load(Ordering::SeqCst) > 1 {
+            dropped += length;
+            if dropped > RESPONSE_BYTES_MIN {
                 break;
             }
         } else if to.write_all(&buffer[..length]).is_err() {
@@ -130,7 +130,7 @@ fn pass(client: &TcpStream, server: &TcpStream, forgets: bool) {
 fn a_member_whose_answer_was_lost_asks_again_and_has_its_token_not_wasted() {
     let plane = ControlPlane::start(1);
     let founder = &plane.servers[0];
-    let (address, passing) = forgetful(founder.api(), 2);
+    let (address, passing) = lossy_proxy(founder.api(), 2);
     let joined =
         Server::start(&plane.new_dir(), &StartMode::Join(address, founder.token())).expect("it joins");
     founder.await_voters(2);
@@ -143,7 +143,7 @@ fn a_member_whose_answer_was_lost_asks_again_and_has_its_token_not_wasted() {
 fn a_join_that_was_killed_is_repeated_with_the_same_token() {
     let plane = ControlPlane::start(1);
     let (founder, directory) = (&plane.servers[0], plane.new_dir());
-    let ((address, passing), token) = (forgetful(founder.api(), 1), founder.token());
+    let ((address, passing), token) = (lossy_proxy(founder.api(), 1), founder.token());
     let mut command = Command::new(isopod());
     command.args(["server", "--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", "--join", &address]);
     let first =

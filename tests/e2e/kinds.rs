@@ -119,7 +119,7 @@ fn without_effect() -> Vec<&'static str> {
 }
 
 /// Asserts that creation succeeds, with a warning if and only if the kind has no effect.
-fn assert_made(sample: &Sample, made: Outcome) {
+fn assert_created(sample: &Sample, made: Outcome) {
     let is_warned = made.stderr.contains(" no effect");
     let is_inert = without_effect().contains(&sample.is[1]);
     assert_eq!(is_warned, is_inert, "{}: {}", sample.resource, made.stderr);
@@ -153,7 +153,7 @@ fn exercise(cluster: &Cluster, sample: &Sample) {
     let listed = format!("/{one}\n");
     assert!(dry.ends_with(&listed), "{resource}: {dry}");
     assert_eq!(names(), "", "{resource}: a dry run makes nothing");
-    assert_made(sample, kubectl(&["create", "-f", "-"], &object));
+    assert_created(sample, kubectl(&["create", "-f", "-"], &object));
     let taken = kubectl(&["create", "-f", "-"], &object).err();
     assert!(taken.contains("already exists"), "{resource}: {taken}");
     assert!(names().ends_with(&listed), "{resource}: {}", names());

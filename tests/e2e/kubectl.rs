@@ -178,8 +178,8 @@ fn kubectl_describes_the_events_of_a_pod_in_their_order() {
         }
         let described = cluster.kubectl(&["describe", "pod", pod]).ok();
         let events = described.lines().filter_map(|line| line.trim().strip_prefix("Normal"));
-        let told: Vec<_> = events.filter_map(|event| event.split_whitespace().next()).collect();
-        assert_eq!(told, reasons, "{described}");
+        let reported: Vec<_> = events.filter_map(|event| event.split_whitespace().next()).collect();
+        assert_eq!(reported, reasons, "{described}");
     }
 }
 

@@ -17,16 +17,16 @@ use tokio::runtime::Runtime;
 /// The kernel decides whether the request or the leader's messages are read first, so each test is repeated.
 const ROUNDS: usize = 4;
 
-struct Stage {
+struct Fixture {
     plane: ControlPlane,
     leader: usize,
     runtime: Runtime,
 }
 
-impl Stage {
-    fn new() -> Stage {
+impl Fixture {
+    fn new() -> Fixture {
         let plane = ControlPlane::start(3);
-        Stage { leader: plane.leader(), plane, runtime: Runtime::new().expect("a runtime") }
+        Fixture { leader: plane.leader(), plane, runtime: Runtime::new().expect("a runtime") }
     }
 
     /// Applies an object through the leader.
@@ -39,7 +39,7 @@ impl Stage {
     }
 
     /// Returns the response of a member that has not yet received the writes of the `missed` objects.
-    fn ask<F>(&self, missed: &[Value], ask: impl FnOnce(Client) -> F) -> F::Output
+    fn request<F>(&self, missed: &[Value], request: impl FnOnce(Client) -> F) -> F::Output
     where
         F: Future<Output: Send> + Send + 'static,
     {
@@ -52,11 +52,11 @@ impl Stage {
         });
         lagging.signal("STOP");
         missed.iter().for_each(|object| self.apply(object));
-        let answer = self.runtime.spawn(ask(client));
+        let response = self.runtime.spawn(request(client));
         // Allow time for the request to be sent.
         self.field("namespace/default", "{.kind}");
         lagging.signal("CONT");
-        self.runtime.block_on(answer).expect("no panic")
+        self.runtime.block_on(response).expect("no panic")
     }
 }
 
@@ -70,21 +70,21 @@ fn config_map(name: &str, value: &str) -> Value {
 
 #[test]
 fn a_lagging_member_does_not_take_a_change_back_for_no_change() {
-    let stage = Stage::new();
-    stage.apply(&config_map("map", "old"));
+    let fixture = Fixture::new();
+    fixture.apply(&config_map("map", "old"));
     for _ in 0..ROUNDS {
-        let patched = stage.ask(&[config_map("map", "new")], |client| async move {
+        let patched = fixture.request(&[config_map("map", "new")], |client| async move {
             let back = Patch::Merge(json!({"data": {"a": "old"}}));
             Api::<ConfigMap>::default_namespaced(client).patch("map", &PatchParams::default(), &back).await
         });
         patched.expect("it is taken");
-        assert_eq!(stage.field("configmap/map", "{.data.a}"), "old");
+        assert_eq!(fixture.field("configmap/map", "{.data.a}"), "old");
     }
 }
 
 #[test]
 fn a_lagging_member_prunes_by_the_newest_schema() {
-    let stage = Stage::new();
+    let fixture = Fixture::new();
     let definition = |fields: usize| {
         let known: Value =
             (0..=fields).map(|field| (format!("f{field}"), json!({"type": "string"}))).collect();
@@ -95,13 +95,13 @@ fn a_lagging_member_prunes_by_the_newest_schema() {
             "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
                 "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]}})
     };
-    stage.apply(&definition(0));
+    fixture.apply(&definition(0));
     let established = ["wait", "crd/widgets.example.com", "--for=condition=Established"];
-    stage.plane.servers[stage.leader].kubectl(&established).ok();
+    fixture.plane.servers[fixture.leader].kubectl(&established).ok();
     for round in 1..=ROUNDS {
         let spec = json!({format!("f{round}"): "kept"});
         let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"generateName": "w-"}, "spec": spec});
-        let created = stage.ask(&[definition(round)], |client| async move {
+        let created = fixture.request(&[definition(round)], |client| async move {
             let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("example.com", "v1", "Widget"));
             Api::<DynamicObject>::default_namespaced_with(client, &kind)
                 .create(&PostParams::default(), &typed(widget))
@@ -113,14 +113,14 @@ fn a_lagging_member_prunes_by_the_newest_schema() {
 
 #[test]
 fn a_lagging_member_gives_no_token_to_a_pod_whose_account_wants_none() {
-    let stage = Stage::new();
+    let fixture = Fixture::new();
     for round in 0..ROUNDS {
         let name = format!("round-{round}");
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name},
             "automountServiceAccountToken": false});
         let pod = json!({"metadata": {"name": name},
             "spec": {"serviceAccountName": name, "containers": [{"name": "c", "image": "any"}]}});
-        let created = stage.ask(&[account], |client| async move {
+        let created = fixture.request(&[account], |client| async move {
             Api::<Pod>::default_namespaced(client).create(&PostParams::default(), &typed(pod)).await
         });
         assert_eq!(created.expect("it is taken").spec.and_then(|spec| spec.volumes), None);
@@ -129,11 +129,11 @@ fn a_lagging_member_gives_no_token_to_a_pod_whose_account_wants_none() {
 
 #[test]
 fn a_dry_run_at_a_lagging_member_knows_what_exists() {
-    let stage = Stage::new();
+    let fixture = Fixture::new();
     for round in 0..ROUNDS {
         let map = config_map(&format!("round-{round}"), "");
         let again = typed(map.clone());
-        let tried = stage.ask(&[map], |client| async move {
+        let tried = fixture.request(&[map], |client| async move {
             let dry = PostParams { dry_run: true, ..PostParams::default() };
             Api::<ConfigMap>::default_namespaced(client).create(&dry, &again).await
         });

@@ -222,7 +222,7 @@ fn the_last_member_and_a_quorum_cannot_be_removed() {
 }
 
 #[test]
-fn whoever_may_not_join_is_told_why_and_harms_nothing() {
+fn a_rejected_join_reports_the_reason_and_harms_nothing() {
     let plane = ControlPlane::start(1);
     let founder = &plane.servers[0];
     let (api, dir) = (founder.api(), plane.new_dir());
@@ -257,8 +257,8 @@ fn whoever_may_not_join_is_told_why_and_harms_nothing() {
     let error = refused(join("127.0.0.1:1", &token));
     assert!(error.contains("cannot connect to 127.0.0.1:1"), "{error}");
 
-    let stranger = ControlPlane::start(1);
-    let error = refused(join(&api, &stranger.servers[0].token()));
+    let foreign = ControlPlane::start(1);
+    let error = refused(join(&api, &foreign.servers[0].token()));
     assert!(error.contains("does not match the hash in the token"), "{error}");
 
     // The failed attempts have not consumed the token, which works once.
@@ -310,7 +310,7 @@ fn the_only_member_does_not_begin_anew_without_its_store_or_with_other_addresses
 }
 
 #[test]
-fn a_member_whose_folder_is_gone_joins_anew() {
+fn a_member_whose_directory_is_gone_rejoins() {
     let mut plane = ControlPlane::start(3);
     let history = History::begin(&plane.servers);
     // Lose the leader. At its old address, it needs only a token to rejoin.

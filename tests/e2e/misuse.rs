@@ -20,7 +20,7 @@ fn refused(dir: &Path, begin: &StartMode) -> String {
 }
 
 #[test]
-fn a_second_server_on_a_folder_is_refused() {
+fn a_second_server_on_a_directory_is_refused() {
     let plane = ControlPlane::start(1);
     let server = &plane.servers[0];
     let dir = server.data_dir().to_owned();
@@ -35,11 +35,11 @@ fn a_second_server_on_a_folder_is_refused() {
 #[test]
 fn a_member_of_another_cluster_stays_one() {
     let plane = ControlPlane::start(1);
-    let mut stranger = ControlPlane::start(1);
+    let mut foreign = ControlPlane::start(1);
     let (api, token) = (plane.servers[0].api(), plane.servers[0].token());
-    stranger.servers[0].kubectl(&["create", "configmap", "theirs"]).ok();
-    stranger.servers[0].kill();
-    let dir = stranger.servers[0].data_dir().to_owned();
+    foreign.servers[0].kubectl(&["create", "configmap", "theirs"]).ok();
+    foreign.servers[0].kill();
+    let dir = foreign.servers[0].data_dir().to_owned();
     // The directory already has a member. It resumes as that member, and never belongs to two clusters.
     let server = Server::start(&dir, &StartMode::Join(api, token)).expect("it goes on");
     server.kubectl(&["get", "configmap", "theirs"]).ok();
@@ -47,8 +47,8 @@ fn a_member_of_another_cluster_stays_one() {
     assert!(server.log().contains(words), "{}", server.log());
     drop(server);
     assert_eq!(plane.servers[0].members().len(), 1);
-    stranger.servers[0].restart(&[]);
-    stranger.servers[0].kubectl(&["get", "configmap", "theirs"]).ok();
+    foreign.servers[0].restart(&[]);
+    foreign.servers[0].kubectl(&["get", "configmap", "theirs"]).ok();
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_machine_whose_clock_is_an_hour_off_is_not_let_in() {
 }
 
 #[test]
-fn a_member_whose_clock_is_an_hour_off_is_told_so_and_comes_back_when_it_is_right() {
+fn a_clock_that_is_an_hour_off_is_reported_and_the_member_returns_once_it_is_fixed() {
     let clock = Clock::new();
     let (name, library) = clock.variable();
     let mut plane = ControlPlane::start(2);
@@ -152,7 +152,7 @@ fn what_a_later_release_wrote_is_left_alone() {
 }
 
 #[test]
-fn a_snapshot_in_the_folder_that_is_cut_short_is_named_and_not_taken_for_less() {
+fn a_truncated_snapshot_in_the_directory_is_reported_and_not_loaded() {
     let mut plane = ControlPlane::start(1);
     plane.servers[0].kubectl(&["create", "configmap", "kept"]).ok();
     plane.servers[0].kill();

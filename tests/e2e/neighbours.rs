@@ -42,7 +42,7 @@ spec: {containers: [{name: c, image: 'registry.local/hello:v1'}]}
 ";
 
 #[track_caller]
-fn assert_hello_answers(cluster: &Cluster, beside: &str) {
+fn assert_hello_responds(cluster: &Cluster, beside: &str) {
     let (status, body) = cluster.curl("hello", "hello", "/");
     assert!(status == 200 && body.starts_with("Hello from hello-"), "beside {beside}: {status} {body}");
 }
@@ -62,25 +62,25 @@ fn hello_answers_beside_every_attack_of_a_neighbour() {
 
     let spinners = [(); AT_A_TIME].map(|()| Load::at(&cluster, "unruly", "/spin-aloud"));
     eventually("all of them spin", || {
-        assert_hello_answers(&cluster, "endless loops");
+        assert_hello_responds(&cluster, "endless loops");
         let log = cluster.kubectl(&["logs", "unruly"]).ok();
         if log.matches("it spins").count() == AT_A_TIME { Ok(()) } else { Err(log) }
     });
-    (0..20).for_each(|_| assert_hello_answers(&cluster, "endless loops"));
+    (0..20).for_each(|_| assert_hello_responds(&cluster, "endless loops"));
     drop(spinners);
 
     for (path, status, beginning) in ATTACKS {
         std::thread::scope(|scope| {
             let attackers = [(); AT_A_TIME].map(|()| scope.spawn(|| cluster.curl("unruly", "default", path)));
             while !attackers.iter().all(|attacker| attacker.is_finished()) {
-                assert_hello_answers(&cluster, path);
+                assert_hello_responds(&cluster, path);
             }
             for attacker in attackers {
-                let answer = attacker.join().expect("an attacker does not panic");
-                assert!(answer.0 == status && answer.1.starts_with(beginning), "{path}: {answer:?}");
+                let response = attacker.join().expect("an attacker does not panic");
+                assert!(response.0 == status && response.1.starts_with(beginning), "{path}: {response:?}");
             }
         });
-        assert_hello_answers(&cluster, path);
+        assert_hello_responds(&cluster, path);
     }
     assert!(cluster.is_running(), "the process is the one that was started");
     let restarts = "jsonpath={.items[*].status.containerStatuses[0].restartCount}";

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 /// A cluster of one member whose nodes have addresses of their own.
 pub(crate) struct Fixture {
-    folder: TempDir,
+    directory: TempDir,
     ranges: Ranges,
     pub(crate) plane: ControlPlane,
 }
@@ -22,12 +22,12 @@ pub(crate) struct Fixture {
 impl Fixture {
     #[track_caller]
     pub(crate) fn start(more: &[&str]) -> Fixture {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary folder");
         let ranges = Ranges::claim();
         let [_, _, flag, services] = ranges.args() else { panic!("two ranges with their flags") };
         let mut args = vec![flag.clone(), services.clone()];
         args.extend(more.iter().map(|arg| (*arg).to_owned()));
-        Fixture { plane: ControlPlane::init(args), folder, ranges }
+        Fixture { plane: ControlPlane::init(args), directory, ranges }
     }
 
     fn server(&self) -> &Server {
@@ -35,7 +35,7 @@ impl Fixture {
     }
 
     fn data_dir(&self, node: &str) -> std::path::PathBuf {
-        self.folder.path().join(node)
+        self.directory.path().join(node)
     }
 
     /// Joins a node through the first member. `part` selects its subnet of the pod range.
@@ -83,7 +83,7 @@ fn pods(server: &Server) -> BTreeSet<(String, String)> {
 }
 
 /// The contents of the node's `node.json`.
-fn known(data_dir: &Path) -> Value {
+fn identity(data_dir: &Path) -> Value {
     let text = std::fs::read(data_dir.join("node.json")).expect("the node has joined");
     serde_json::from_slice(&text).expect("JSON")
 }
@@ -155,7 +155,7 @@ fn a_node_goes_on_when_the_member_that_let_it_in_is_gone() {
     let dir = fixture.data_dir("n1");
     let await_known = |apis: &BTreeSet<String>| {
         eventually("the node knows the members", || {
-            let servers = known(&dir)["servers"].clone();
+            let servers = identity(&dir)["servers"].clone();
             let servers: BTreeSet<String> = serde_json::from_value(servers).expect("a list of texts");
             if servers == *apis { Ok(()) } else { Err(format!("{servers:?} for {apis:?}")) }
         });
@@ -189,9 +189,9 @@ fn the_certificates_of_a_node_are_renewed_before_they_end() {
     fixture.deploy("1");
     let dir = fixture.data_dir("n1");
     let certificates = || {
-        let known = known(&dir);
+        let identity = identity(&dir);
         ["clientCertificatePem", "serverCertificatePem"]
-            .map(|name| known[name].as_str().expect("PEM").to_owned())
+            .map(|name| identity[name].as_str().expect("PEM").to_owned())
     };
     let mut seen = vec![certificates()];
     // Each certificate lasts for two renewals, so after three the first has expired.
@@ -312,7 +312,7 @@ fn pods_running(server: &Server) -> Vec<String> {
 }
 
 #[test]
-fn a_machine_that_was_rebooted_is_told_of() {
+fn a_reboot_is_reported() {
     let mut cluster = Cluster::start();
     let earlier = r#"{"status": {"nodeInfo": {"bootID": "earlier"}}}"#;
     cluster.kubectl(&["patch", "node", "isopod", "--subresource=status", "-p", earlier]).ok();
@@ -322,7 +322,7 @@ fn a_machine_that_was_rebooted_is_told_of() {
 }
 
 /// A pod whose container prints a number and exits immediately on each run.
-const AGAIN_AND_AGAIN: &str = "
+const RESTARTING_POD: &str = "
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: settings}
@@ -352,7 +352,7 @@ fn a_container_starts_again_with_its_claim_token_and_variables_while_the_api_is_
     let _node = fixture.join("n1", 0);
     let server = fixture.server();
     server.isopod(&["push", &guest("tool").display().to_string(), "registry.local/tool:v1"]).ok();
-    server.kubectl_with(&["apply", "-f", "-"], AGAIN_AND_AGAIN).ok();
+    server.kubectl_with(&["apply", "-f", "-"], RESTARTING_POD).ok();
     let uid = server.kubectl(&["get", "pod/again", "-o", "jsonpath={.metadata.uid}"]).ok();
     let logs = fixture.data_dir("n1").join(format!("logs/default_again_{uid}/c"));
     let await_run = |run: u32| {
@@ -368,32 +368,32 @@ fn a_container_starts_again_with_its_claim_token_and_variables_while_the_api_is_
 }
 
 #[test]
-fn a_node_that_joined_again_misses_the_folder_of_a_claim_until_it_is_back() {
+fn a_rejoined_node_reports_the_missing_directory_of_a_claim_until_it_is_back() {
     let fixture = Fixture::start(&[]);
     let (node, server, data) = (fixture.join("n1", 0), fixture.server(), fixture.data_dir("n1"));
     server.isopod(&["push", &guest("tool").display().to_string(), "registry.local/tool:v1"]).ok();
-    let apply = || server.kubectl_with(&["apply", "-f", "-"], AGAIN_AND_AGAIN).ok();
+    let apply = || server.kubectl_with(&["apply", "-f", "-"], RESTARTING_POD).ok();
     let delete = || server.kubectl(&["delete", "pod/again", "--force"]).ok();
-    let await_told = |what: &str, path: &str, wanted: &str| {
+    let await_contains = |what: &str, path: &str, wanted: &str| {
         eventually(&format!("{what} tells of {wanted}"), || {
-            let told = server.kubectl(&["get", what, "-o", &format!("jsonpath={path}")]).ok();
-            if told.contains(wanted) { Ok(()) } else { Err(told) }
+            let value = server.kubectl(&["get", what, "-o", &format!("jsonpath={path}")]).ok();
+            if value.contains(wanted) { Ok(()) } else { Err(value) }
         });
     };
     apply();
-    await_told("pod/again", "{.status.phase}", "Running");
+    await_contains("pod/again", "{.status.phase}", "Running");
     let volume = server.kubectl(&["get", "pvc/data", "-o", "jsonpath={.spec.volumeName}"]).ok();
-    let (folder, aside) = (data.join("claims").join(volume), data.join("aside"));
+    let (directory, aside) = (data.join("claims").join(volume), data.join("aside"));
     drop(node);
     delete();
     server.kubectl(&["delete", "node/n1"]).ok();
     std::fs::remove_file(data.join("node.json")).expect("the node has joined");
-    std::fs::rename(&folder, &aside).expect("the folder was made");
+    std::fs::rename(&directory, &aside).expect("the folder was made");
     let _node = fixture.join("n1", 0);
     apply();
-    await_told("events", "{.items[*].message}", "is missing since this node rejoined");
-    std::fs::rename(&aside, &folder).expect("the folder can be put back");
+    await_contains("events", "{.items[*].message}", "is missing since this node rejoined");
+    std::fs::rename(&aside, &directory).expect("the folder can be put back");
     delete();
     apply();
-    await_told("pod/again", "{.status.phase}", "Running");
+    await_contains("pod/again", "{.status.phase}", "Running");
 }

@@ -24,20 +24,20 @@ fn deploy_six(cluster: &Cluster) {
 }
 
 /// The pods and their nodes.
-fn places(cluster: &Cluster) -> Vec<(String, String)> {
+fn placements(cluster: &Cluster) -> Vec<(String, String)> {
     let path = "jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName}{\"\\n\"}{end}";
     let printed = cluster.kubectl(&["get", "pods", "-n", "hello", "-o", path]).ok();
-    let mut places: Vec<_> = printed
+    let mut placements: Vec<_> = printed
         .lines()
         .filter_map(|line| line.split_once(' '))
         .map(|(pod, node)| (pod.into(), node.into()))
         .collect();
-    places.sort();
-    places
+    placements.sort();
+    placements
 }
 
 /// The pods that respond to 60 requests.
-fn who_answers(cluster: &Cluster) -> BTreeSet<String> {
+fn responding_pods(cluster: &Cluster) -> BTreeSet<String> {
     let ask = |_| {
         let (status, body) = cluster.curl("hello", "hello", "/");
         assert_eq!(status, 200, "{body}");
@@ -57,16 +57,16 @@ fn pods_are_spread_over_the_nodes_and_serve_as_one() {
     });
 
     deploy_six(&cluster);
-    let places = places(&cluster);
+    let placements = placements(&cluster);
     for node in NODES {
-        let here = places.iter().filter(|(_, place)| place == node).count();
-        assert_eq!(here, 2, "{node} of {places:?}");
+        let here = placements.iter().filter(|(_, place)| place == node).count();
+        assert_eq!(here, 2, "{node} of {placements:?}");
     }
-    let pods: BTreeSet<String> = places.iter().map(|(pod, _)| pod.clone()).collect();
-    assert_eq!(who_answers(&cluster), pods, "the Service asks the pods of every node");
+    let pods: BTreeSet<String> = placements.iter().map(|(pod, _)| pod.clone()).collect();
+    assert_eq!(responding_pods(&cluster), pods, "the Service asks the pods of every node");
 
     // Each node stores its own logs; the API fetches them.
-    for (pod, node) in &places {
+    for (pod, node) in &placements {
         let outcome = cluster.kubectl(&["logs", "-n", "hello", pod]);
         assert!(outcome.success, "{pod} on {node}: {}", outcome.stderr);
     }
@@ -103,11 +103,11 @@ spec: {{selector: {{on: {node}}}, ports: [{{port: 80}}]}}
             if printed.contains("to stdout") { Ok(()) } else { Err(printed) }
         });
         let mut nodes_asked = BTreeSet::new();
-        let places = places(&cluster);
+        let placements = placements(&cluster);
         for _ in 0..60 {
-            let answer = cluster.await_response(&name, "/fetch?hello.hello/");
-            let from = places.iter().find(|(pod, _)| answer.contains(pod.as_str()));
-            nodes_asked.insert(from.unwrap_or_else(|| panic!("{name} was told {answer}")).1.clone());
+            let response = cluster.await_response(&name, "/fetch?hello.hello/");
+            let from = placements.iter().find(|(pod, _)| response.contains(pod.as_str()));
+            nodes_asked.insert(from.unwrap_or_else(|| panic!("{name} was told {response}")).1.clone());
         }
         assert_eq!(nodes_asked.len(), 3, "{name} was answered from {nodes_asked:?}");
     }
@@ -117,7 +117,7 @@ spec: {{selector: {{on: {node}}}, ports: [{{port: 80}}]}}
 fn three_nodes_come_back_with_their_pods_after_sigkill() {
     let mut cluster = three_nodes();
     deploy_six(&cluster);
-    let before = places(&cluster);
+    let before = placements(&cluster);
     cluster.kill_and_restart();
     eventually("all six pods answer again", || {
         let ready = cluster
@@ -126,9 +126,9 @@ fn three_nodes_come_back_with_their_pods_after_sigkill() {
         let ask = cluster.curl("hello", "hello", "/");
         if ready == "6" && ask.0 == 200 { Ok(()) } else { Err(format!("{ready} ready, {ask:?}")) }
     });
-    assert_eq!(places(&cluster), before, "the same pods on the same nodes");
+    assert_eq!(placements(&cluster), before, "the same pods on the same nodes");
     eventually("every pod answers", || {
-        let answered = who_answers(&cluster);
+        let answered = responding_pods(&cluster);
         if answered.len() == 6 { Ok(()) } else { Err(format!("{answered:?}")) }
     });
 }
@@ -138,7 +138,7 @@ fn a_cordoned_node_gets_no_new_pods() {
     let cluster = three_nodes();
     cluster.kubectl(&["cordon", "isopod-2"]).ok();
     deploy_six(&cluster);
-    assert!(places(&cluster).iter().all(|(_, node)| node != "isopod-2"), "{:?}", places(&cluster));
+    assert!(placements(&cluster).iter().all(|(_, node)| node != "isopod-2"), "{:?}", placements(&cluster));
     cluster.kubectl(&["uncordon", "isopod-2"]).ok();
     cluster.kubectl(&["cordon", "isopod-1"]).ok();
     let on_one = ["get", "pods", "-n", "hello", "--field-selector", "spec.nodeName=isopod-1", "-o", "name"];
@@ -147,9 +147,9 @@ fn a_cordoned_node_gets_no_new_pods() {
     assert!(!pods.is_empty());
     cluster.kubectl(&[&["delete", "-n", "hello", "--timeout=60s"], &pods[..]].concat()).ok();
     cluster.kubectl(&["rollout", "status", "-n", "hello", "deployment/hello", "--timeout=60s"]).ok();
-    let places = places(&cluster);
-    assert_eq!(places.len(), 6, "{places:?}");
-    assert!(places.iter().all(|(_, node)| node != "isopod-1"), "{places:?}");
+    let placements = placements(&cluster);
+    assert_eq!(placements.len(), 6, "{placements:?}");
+    assert!(placements.iter().all(|(_, node)| node != "isopod-1"), "{placements:?}");
 }
 
 #[test]
@@ -158,10 +158,10 @@ fn a_taint_that_executes_moves_pods_to_other_nodes() {
     deploy_six(&cluster);
     cluster.kubectl(&["taint", "node", "isopod-3", "broken=yes:NoExecute"]).ok();
     eventually("no pod is left on the tainted node, and six run", || {
-        let places = places(&cluster);
+        let placements = placements(&cluster);
         let ready = ["get", "deployment", "-n", "hello", "hello", "-o", "jsonpath={.status.readyReplicas}"];
-        let moved = places.len() == 6 && places.iter().all(|(_, node)| node != "isopod-3");
-        if moved && cluster.kubectl(&ready).ok() == "6" { Ok(()) } else { Err(format!("{places:?}")) }
+        let moved = placements.len() == 6 && placements.iter().all(|(_, node)| node != "isopod-3");
+        if moved && cluster.kubectl(&ready).ok() == "6" { Ok(()) } else { Err(format!("{placements:?}")) }
     });
 }
 
@@ -210,7 +210,7 @@ fn a_node_counts_requests_and_instances() {
         if right { Ok(()) } else { Err(counted) }
     });
     // Unauthenticated clients get no metrics.
-    let stranger =
+    let anonymous =
         run(Command::new("curl").args(["--silent", "--insecure", &format!("https://{node}/metrics")]), "");
-    assert!(!stranger.success && stranger.stdout.is_empty(), "{stranger:?}");
+    assert!(!anonymous.success && anonymous.stdout.is_empty(), "{anonymous:?}");
 }

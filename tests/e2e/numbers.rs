@@ -111,9 +111,9 @@ fn kubectl_top_shows_what_is_used_and_an_autoscaler_follows_it() {
     let older = cluster
         .field("horizontalpodautoscalers.v1.autoscaling/busy", "{.spec.targetCPUUtilizationPercentage}");
     assert_eq!(older, "50");
-    numbers_of_pods(&cluster);
-    numbers_of_nodes(&cluster);
-    numbers_for_prometheus(&cluster);
+    check_pod_metrics(&cluster);
+    check_node_metrics(&cluster);
+    check_prometheus_metrics(&cluster);
     eventually("the autoscaler asks for more pods", || {
         let replicas = cluster.field("deployment/busy", "{.spec.replicas}");
         if replicas == "3" { Ok(()) } else { Err(cluster.kubectl(&["describe", "hpa", "busy"]).stdout) }
@@ -134,7 +134,7 @@ fn kubectl_top_shows_what_is_used_and_an_autoscaler_follows_it() {
 }
 
 /// Every form of `kubectl top pods`.
-fn numbers_of_pods(cluster: &Cluster) {
+fn check_pod_metrics(cluster: &Cluster) {
     let containers = cluster.kubectl(&["top", "pods", "-A", "--containers", "--sort-by=cpu"]).ok();
     assert_has(&containers, &["NAMESPACE", "POD", "NAME", "default", "busy-"]);
     let chosen = cluster.kubectl(&["top", "pods", "-l", "app=busy", "--no-headers", "--sort-by=memory"]).ok();
@@ -149,29 +149,29 @@ fn numbers_of_pods(cluster: &Cluster) {
     assert_has(&cluster.kubectl(&["explain", "podmetrics.containers"]).ok(), &["usage"]);
 }
 
-fn numbers_of_nodes(cluster: &Cluster) {
+fn check_node_metrics(cluster: &Cluster) {
     let nodes = cluster.kubectl(&["top", "nodes"]).ok();
     assert_has(&nodes, &["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)", "Mi"]);
     assert!(!nodes.contains("<unknown>"), "{nodes}");
 }
 
 /// Queries the node through the API, as docs/metrics.md describes.
-fn ask_node(cluster: &Cluster, path: &str) -> Outcome {
+fn query_node(cluster: &Cluster, path: &str) -> Outcome {
     cluster.kubectl(&["get", "--raw", &format!("/api/v1/nodes/isopod/proxy/{path}")])
 }
 
 /// The node's response for `path`.
 pub(crate) fn of_node(cluster: &Cluster, path: &str) -> String {
-    ask_node(cluster, path).ok()
+    query_node(cluster, path).ok()
 }
 
 /// The value on the line that starts with `begin`.
-pub(crate) fn value(told: &str, begin: &str) -> Option<f64> {
-    let line = told.lines().find(|line| line.starts_with(begin))?;
+pub(crate) fn value(metrics: &str, begin: &str) -> Option<f64> {
+    let line = metrics.lines().find(|line| line.starts_with(begin))?;
     line.rsplit_once(' ')?.1.parse().ok()
 }
 
-fn numbers_for_prometheus(cluster: &Cluster) {
+fn check_prometheus_metrics(cluster: &Cluster) {
     let get = |path: &str| of_node(cluster, path);
     for (path, parts) in [
         (
@@ -204,13 +204,14 @@ fn numbers_for_prometheus(cluster: &Cluster) {
     ] {
         assert_has(&get(path), parts);
     }
-    let told = get("metrics/cadvisor");
-    let traps: f64 = told.lines().filter_map(|line| value(line, "isopod_container_traps_total{")).sum();
-    assert_eq!(traps, 1.0, "{told}");
+    let metrics = get("metrics/cadvisor");
+    let traps: f64 = metrics.lines().filter_map(|line| value(line, "isopod_container_traps_total{")).sum();
+    assert_eq!(traps, 1.0, "{metrics}");
     let counted = |line| value(line, "isopod_container_request_duration_seconds_count{");
-    assert!(told.lines().filter_map(counted).sum::<f64>() >= 2.0, "the answer and the trap: {told}");
-    let periods: f64 = told.lines().filter_map(|line| value(line, "container_cpu_cfs_periods_total{")).sum();
-    assert!(periods > 0.0, "{told}");
+    assert!(metrics.lines().filter_map(counted).sum::<f64>() >= 2.0, "the answer and the trap: {metrics}");
+    let periods: f64 =
+        metrics.lines().filter_map(|line| value(line, "container_cpu_cfs_periods_total{")).sum();
+    assert!(periods > 0.0, "{metrics}");
 }
 
 #[test]
@@ -220,11 +221,11 @@ fn a_node_tells_of_probes_claims_and_starts_as_a_kubelet_does() {
     cluster.apply(CLAIM);
     cluster.apply(KEEPER);
     cluster.await_ready("keeper");
-    let told = of_node(&cluster, "metrics");
+    let metrics = of_node(&cluster, "metrics");
     let of_claim = "{namespace=\"default\",persistentvolumeclaim=\"data\"}";
     for name in ["capacity_bytes", "available_bytes", "used_bytes", "inodes", "inodes_free", "inodes_used"] {
-        let found = value(&told, &format!("kubelet_volume_stats_{name}{of_claim} "));
-        assert!(found.is_some_and(|found| found > 0.0), "{name} in {told}");
+        let found = value(&metrics, &format!("kubelet_volume_stats_{name}{of_claim} "));
+        assert!(found.is_some_and(|found| found > 0.0), "{name} in {metrics}");
     }
     for (begin, least, most) in [
         ("volume_manager_total_volumes{plugin_name=\"kubernetes.io/local-volume\",state=\"actual", 1.0, 1.0),
@@ -239,8 +240,8 @@ fn a_node_tells_of_probes_claims_and_starts_as_a_kubelet_does() {
         ("kubelet_certificate_manager_server_ttl_seconds ", 60.0, f64::MAX),
         ("kubelet_server_expiration_renew_errors ", 0.0, 0.0),
     ] {
-        let found = value(&told, begin);
-        assert!(found.is_some_and(|found| (least..=most).contains(&found)), "{begin} in {told}");
+        let found = value(&metrics, begin);
+        assert!(found.is_some_and(|found| (least..=most).contains(&found)), "{begin} in {metrics}");
     }
     let probes = "prober_probe_total{probe_type=\"Readiness\",result=\"successful\",container=\"c\",\
                   namespace=\"default\",pod=\"keeper\",";
@@ -294,18 +295,18 @@ spec:
     let write =
         ["exec", "worker", "--", "dd", "if=/dev/zero", "of=/file", "bs=64k", "count=16", "conv=fsync"];
     cluster.kubectl(&write).ok();
-    let told = of_node(&cluster, "metrics/cadvisor");
-    let written = value(&told, "container_fs_writes_bytes_total{container=\"c\",device=\"/dev/");
-    assert!(written.is_some_and(|bytes| bytes >= 16.0 * 65_536.0), "{told}");
-    assert_has(&told, &["container_fs_reads_total{", "container_memory_swap{container=\"c\""]);
+    let metrics = of_node(&cluster, "metrics/cadvisor");
+    let written = value(&metrics, "container_fs_writes_bytes_total{container=\"c\",device=\"/dev/");
+    assert!(written.is_some_and(|bytes| bytes >= 16.0 * 65_536.0), "{metrics}");
+    assert_has(&metrics, &["container_fs_reads_total{", "container_memory_swap{container=\"c\""]);
 
     // The container keeps running while the node restarts, and the node recovers its state.
     cluster.kill_and_restart();
     eventually("the node tells of the claim", || {
-        let told = ask_node(&cluster, "metrics");
-        match value(&told.stdout, "kubelet_volume_stats_capacity_bytes{namespace=\"default\"") {
+        let metrics = query_node(&cluster, "metrics");
+        match value(&metrics.stdout, "kubelet_volume_stats_capacity_bytes{namespace=\"default\"") {
             Some(_) => Ok(()),
-            None => Err(told.stdout + &told.stderr),
+            None => Err(metrics.stdout + &metrics.stderr),
         }
     });
 }
@@ -318,7 +319,7 @@ fn what_pods_receive_and_send_is_counted_for_each_of_them() {
     let cluster = super::docker::cluster(&docker);
     cluster.push_guest("unruly");
     for name in ["giver", "taker"] {
-        super::outside::apply_asker(&cluster, name, "");
+        super::outside::apply_client(&cluster, name, "");
     }
     cluster.apply(&format!(
         "
@@ -332,21 +333,21 @@ spec: {{terminationGracePeriodSeconds: 0, containers: [{{name: c, image: '{BUSYB
     cluster.await_response("taker", "/fetch?giver/large?100000");
     let wget = ["exec", "worker", "--", "wget", "-q", "-O", "/dev/null", "http://giver/large?100000"];
     eventually("the worker is answered", || match cluster.kubectl(&wget) {
-        answer if answer.success => Ok(()),
-        answer => Err(answer.stderr),
+        response if response.success => Ok(()),
+        response => Err(response.stderr),
     });
     eventually("the node tells of it", || {
-        let told = of_node(&cluster, "metrics/cadvisor");
+        let metrics = of_node(&cluster, "metrics/cadvisor");
         let count = |way: &str, pod: &str| {
             let of_pod = format!("interface=\"eth0\",namespace=\"default\",pod=\"{pod}\"}}");
             let name = format!("container_network_{way}_bytes_total{{");
-            let line = told.lines().find(|line| line.starts_with(&name) && line.contains(&of_pod));
+            let line = metrics.lines().find(|line| line.starts_with(&name) && line.contains(&of_pod));
             line.and_then(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).unwrap_or(0.0)
         };
         let gave = count("transmit", "giver") >= 2.0 * BYTES && count("receive", "giver") < BYTES;
         let took = ["taker", "worker"].iter().all(|pod| count("receive", pod) >= BYTES);
         let passed_on = count("transmit", "taker") >= BYTES && count("transmit", "worker") < BYTES;
-        if gave && took && passed_on { Ok(()) } else { Err(told) }
+        if gave && took && passed_on { Ok(()) } else { Err(metrics) }
     });
     assert_has(&of_node(&cluster, "stats/summary"), &["\"rxBytes\":", "\"name\":\"eth0\""]);
 }

@@ -207,7 +207,7 @@ fn reflectors_hold_what_there_is_however_they_begin() {
 }
 
 #[test]
-fn who_applies_what_another_owns_is_told_whose_it_is() {
+fn applying_a_field_of_another_manager_reports_its_owner() {
     let cluster = Cluster::start();
     let runtime = Runtime::new().expect("a runtime can be made");
     runtime.block_on(async {

@@ -19,16 +19,16 @@ fn host_at(address: &str) -> SocketAddr {
             // The head ends with an empty line.
             let head = BufReader::new(&stream).lines().map_while(Result::ok);
             head.take_while(|line| !line.is_empty()).for_each(drop);
-            let answer = "HTTP/1.1 200 OK\r\ncontent-length: 8\r\nconnection: close\r\n\r\noutside\n";
+            let response = "HTTP/1.1 200 OK\r\ncontent-length: 8\r\nconnection: close\r\n\r\noutside\n";
             // The client may have disconnected.
-            (&stream).write_all(answer.as_bytes()).ok();
+            (&stream).write_all(response.as_bytes()).ok();
         }
     });
     at
 }
 
 /// A pod that makes outbound requests on demand and may reach `egress`, with a Service of the same name.
-pub(crate) fn apply_asker(cluster: &Cluster, name: &str, egress: &str) {
+pub(crate) fn apply_client(cluster: &Cluster, name: &str, egress: &str) {
     cluster.apply(&format!(
         "
 apiVersion: v1
@@ -50,12 +50,12 @@ fn a_pod_reaches_the_hosts_that_its_annotation_names() {
     let cluster = Cluster::start();
     cluster.push_guest("unruly");
     let at = host();
-    apply_asker(&cluster, "granted", &format!("isopod.dev/egress: '{at}'"));
-    apply_asker(&cluster, "plain", "");
-    let answer = cluster.await_response("granted", &format!("/fetch?{at}/"));
-    assert!(answer.contains("outside"), "{answer}");
-    let answer = cluster.await_response("plain", &format!("/fetch?{at}/"));
-    assert!(answer.contains("HttpRequestDenied"), "{answer}");
+    apply_client(&cluster, "granted", &format!("isopod.dev/egress: '{at}'"));
+    apply_client(&cluster, "plain", "");
+    let response = cluster.await_response("granted", &format!("/fetch?{at}/"));
+    assert!(response.contains("outside"), "{response}");
+    let response = cluster.await_response("plain", &format!("/fetch?{at}/"));
+    assert!(response.contains("HttpRequestDenied"), "{response}");
     cluster.await_event(
         "plain",
         &format!("egress to {at} is denied: it is not in the cluster, and no rule allows it"),
@@ -71,12 +71,12 @@ fn a_name_leads_to_the_machines_localhost_where_a_rule_names_it() {
     cluster.push_guest("unruly");
     let port = host_at("127.0.0.1:0").port();
     let at = format!("host.isopod.internal:{port}");
-    apply_asker(&cluster, "granted", &format!("isopod.dev/egress: '{at}'"));
-    apply_asker(&cluster, "wildcard", "isopod.dev/egress: '*'");
-    let answer = cluster.await_response("granted", &format!("/fetch?{at}/"));
-    assert!(answer.contains("outside"), "{answer}");
-    let answer = cluster.await_response("wildcard", &format!("/fetch?{at}/"));
-    assert!(answer.contains("HttpRequestDenied"), "{answer}");
+    apply_client(&cluster, "granted", &format!("isopod.dev/egress: '{at}'"));
+    apply_client(&cluster, "wildcard", "isopod.dev/egress: '*'");
+    let response = cluster.await_response("granted", &format!("/fetch?{at}/"));
+    assert!(response.contains("outside"), "{response}");
+    let response = cluster.await_response("wildcard", &format!("/fetch?{at}/"));
+    assert!(response.contains("HttpRequestDenied"), "{response}");
     eventually("the log names the annotation", || {
         let log = cluster.kubectl(&["logs", "wildcard"]).ok();
         if log.contains("isopod.dev/egress") { Ok(()) } else { Err(log) }
@@ -115,9 +115,9 @@ fn every_pod_reaches_what_its_node_lets_all_reach() {
     let args = vec!["--egress".to_owned(), format!("api.example.com:443,{at}")];
     let cluster = Cluster::with(Options { args, ..Options::default() });
     cluster.push_guest("unruly");
-    apply_asker(&cluster, "plain", "");
-    let answer = cluster.await_response("plain", &format!("/fetch?{at}/"));
-    assert!(answer.contains("outside"), "{answer}");
+    apply_client(&cluster, "plain", "");
+    let response = cluster.await_response("plain", &format!("/fetch?{at}/"));
+    assert!(response.contains("outside"), "{response}");
 }
 
 #[test]
@@ -140,9 +140,9 @@ spec: {{terminationGracePeriodSeconds: 0, containers: [{{name: c, image: '{BUSYB
     let ask =
         |pod: &str| cluster.kubectl(&["exec", pod, "--", "wget", "-q", "-O", "-", &format!("http://{at}/")]);
     eventually("the host answers", || match ask("granted") {
-        answer if answer.stdout == "outside\n" => Ok(()),
-        answer => Err(answer.stderr),
+        response if response.stdout == "outside\n" => Ok(()),
+        response => Err(response.stderr),
     });
-    let answer = ask("plain");
-    assert!(!answer.success && answer.stdout.is_empty(), "{}", answer.stdout);
+    let response = ask("plain");
+    assert!(!response.success && response.stdout.is_empty(), "{}", response.stdout);
 }

@@ -30,7 +30,7 @@ fn named(name: String) -> ConfigMap {
 }
 
 /// Reads and writes until `stop` is set, and counts the rejected requests.
-async fn flood(api: Api<ConfigMap>, number: usize, stop: Arc<AtomicBool>, turned_away: Arc<AtomicUsize>) {
+async fn flood(api: Api<ConfigMap>, number: usize, stop: Arc<AtomicBool>, throttled: Arc<AtomicUsize>) {
     for round in 0.. {
         if stop.load(Ordering::Relaxed) {
             return;
@@ -45,7 +45,7 @@ async fn flood(api: Api<ConfigMap>, number: usize, stop: Arc<AtomicBool>, turned
                 assert_eq!(status.reason, "TooManyRequests");
                 let details = status.details.as_ref().expect("it says when to come again");
                 assert_eq!(details.retry_after_seconds, 1);
-                turned_away.fetch_add(1, Ordering::Relaxed);
+                throttled.fetch_add(1, Ordering::Relaxed);
             }
             Err(error) => panic!("{error}"),
         }
@@ -85,20 +85,20 @@ fn a_flood_is_turned_away_while_others_work_watch_and_ask_for_health() {
     let users = ["--clusterrole=cluster-admin", "--user=flood", "--user=quiet"];
     server.kubectl(&[&["create", "clusterrolebinding", "users"][..], &users].concat()).ok();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
-    let turned_away = Arc::new(AtomicUsize::new(0));
+    let throttled = Arc::new(AtomicUsize::new(0));
     runtime.block_on(async {
         let stop = Arc::new(AtomicBool::new(false));
         let mut floods = JoinSet::new();
         for number in 0..FLOOD {
             let api = config_maps(client_as(&server.kubeconfig(), "flood").await);
-            floods.spawn(flood(api, number, Arc::clone(&stop), Arc::clone(&turned_away)));
+            floods.spawn(flood(api, number, Arc::clone(&stop), Arc::clone(&throttled)));
         }
         let own = client_as(&server.kubeconfig(), "quiet").await;
         let admin = client(&server.kubeconfig()).await;
         let flooder = client_as(&server.kubeconfig(), "flood").await;
         let health = async {
             // From here on the flooding client's seats and queue are full; health checks need neither.
-            while turned_away.load(Ordering::Relaxed) == 0 {
+            while throttled.load(Ordering::Relaxed) == 0 {
                 tokio::task::yield_now().await;
             }
             for caller in [&admin, &flooder].repeat(QUIET) {
@@ -125,7 +125,7 @@ fn a_flood_is_turned_away_while_others_work_watch_and_ask_for_health() {
     assert!(metrics.lines().filter(rejected).any(|line| line.contains("reason=\"queue-full\"")), "{metrics}");
     let counts =
         metrics.lines().filter(rejected).filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok());
-    assert_eq!(counts.sum::<usize>(), turned_away.load(Ordering::Relaxed), "{metrics}");
+    assert_eq!(counts.sum::<usize>(), throttled.load(Ordering::Relaxed), "{metrics}");
     for name in ["nominal_limit_seats", "dispatched_requests_total", "request_wait_duration_seconds_bucket"] {
         assert!(metrics.contains(&format!("apiserver_flowcontrol_{name}{{")), "{name}");
     }

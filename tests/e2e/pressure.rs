@@ -15,7 +15,7 @@ use isopod_tests::{Cluster, Options, Ranges, eventually, run};
 
 use crate::docker::{containers, run_script};
 use crate::numbers::{of_node, value};
-use crate::volumes::await_given_back;
+use crate::volumes::await_removed;
 
 fn pod(name: &str, more: &str, container: &str) -> String {
     format!(
@@ -119,10 +119,10 @@ fn a_node_short_of_memory_counts_volumes_in_memory() {
                      volumeMounts: [{name: e, mountPath: /e}, {name: f, mountPath: /f}]";
     cluster.apply(&pod("hoards", volumes, container));
     cluster.await_event("hoards", "MountVolume.SetUp failed for volume \"f\"");
-    let folder = volume(&cluster, "hoards");
-    fs::write(folder.join("file"), [1; 4096]).expect("there is space for it");
+    let directory = volume(&cluster, "hoards");
+    fs::write(directory.join("file"), [1; 4096]).expect("there is space for it");
     cluster.await_field("pod/hoards", "{.status.phase} {.status.reason}", "Failed Evicted");
-    await_given_back(&folder);
+    await_removed(&directory);
 }
 
 #[test]
@@ -151,12 +151,12 @@ fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
     crashing(&cluster, "crashes");
     let wanted = "The node was low on resource: ephemeral-storage. Threshold quantity: 300Mi, available: ";
     for name in ["crashes", "large"] {
-        let (folder, pod) = (volume(&cluster, name), format!("pod/{name}"));
-        fs::write(folder.join("file"), vec![1; 180 << 20]).expect("there is space for it");
+        let (directory, pod) = (volume(&cluster, name), format!("pod/{name}"));
+        fs::write(directory.join("file"), vec![1; 180 << 20]).expect("there is space for it");
         cluster.await_field(&pod, "{.status.phase} {.status.reason}", "Failed Evicted");
         let message = cluster.field(&pod, "{.status.message}");
         assert!(message.starts_with(wanted), "{message}");
-        await_given_back(&folder);
+        await_removed(&directory);
     }
     cluster.await_event("isopod", "NodeHasDiskPressure");
     // The pod's data is deleted with it, and the condition clears a while later.
@@ -272,11 +272,11 @@ fn what_a_docker_container_wrote_counts_after_its_end_and_goes_with_its_evicted_
 #[test]
 #[ignore = "needs root"]
 fn a_node_with_a_full_disk_says_so_and_needs_room_for_the_artifact_only() {
-    let (disk, folder) = (SmallDisk::mount("64m"), tempfile::tempdir().expect("a temporary folder"));
+    let (disk, directory) = (SmallDisk::mount("64m"), tempfile::tempdir().expect("a temporary folder"));
     let ranges = Ranges::claim();
     let [_, pods, _, services] = ranges.args() else { panic!("two ranges with their flags") };
     let begin = StartMode::InitWith(vec!["--service-cidr".into(), services.clone()]);
-    let server = Server::start(&folder.path().join("server"), &begin).expect("it starts");
+    let server = Server::start(&directory.path().join("server"), &begin).expect("it starts");
     let (api, token) = (server.api(), token(&server, "node"));
     let joining = ["--server", &api, "--token", &token, "--name", "n1", "--pod-cidr", pods];
     // Only memory has a threshold; otherwise the node would admit no pods.

@@ -39,7 +39,7 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: web}}]}}
 
 /// Sends a request directly to the pod, whether or not it is ready.
 #[track_caller]
-fn ask_pod(cluster: &Cluster, name: &str, path: &str) -> String {
+fn request_pod(cluster: &Cluster, name: &str, path: &str) -> String {
     eventually(&format!("the pod {name} answers {path}"), || {
         let url = format!("http://{}:8080{path}", cluster.field(&format!("pod/{name}"), "{.status.podIP}"));
         let mut curl = Command::new("curl");
@@ -62,12 +62,12 @@ fn a_readiness_probe_decides_whether_a_pod_gets_requests() {
     assert_eq!(cluster.field("endpoints/gate", ENDPOINTS), "");
     assert_eq!(cluster.curl("gate", "default", "/").0, 503);
 
-    ask_pod(&cluster, "gate", "/write?/state/ready");
+    request_pod(&cluster, "gate", "/write?/state/ready");
     cluster.await_ready("gate");
     cluster.await_field("endpoints/gate", ENDPOINTS, "gate");
     assert_eq!(cluster.await_response("gate", "/"), "calm\n");
 
-    ask_pod(&cluster, "gate", "/remove?/state/ready");
+    request_pod(&cluster, "gate", "/remove?/state/ready");
     cluster.await_field("pod/gate", READY, "False");
     cluster.await_field("endpoints/gate", ENDPOINTS, "");
     eventually("the Service has nobody to ask", || match cluster.curl("gate", "default", "/") {
@@ -117,10 +117,10 @@ fn a_liveness_probe_that_fails_restarts_the_container() {
     serve(&cluster, "live", "alive", probe);
     cluster.await_ready("live");
     let before = cluster.field("pod/live", "{.status.containerStatuses[0].containerID}");
-    ask_pod(&cluster, "live", "/remove?/state/alive");
+    request_pod(&cluster, "live", "/remove?/state/alive");
     cluster.await_event("live", "Unhealthy: Liveness probe failed: HTTP probe failed with statuscode: 503");
     cluster.await_event("live", "Killing: Container c failed liveness probe, will be restarted");
-    ask_pod(&cluster, "live", "/write?/state/alive");
+    request_pod(&cluster, "live", "/write?/state/alive");
     eventually("the container runs again", || {
         let restarts = cluster.field("pod/live", RESTARTS);
         if restarts == "0" { Err(restarts) } else { Ok(()) }
@@ -161,13 +161,13 @@ impl Health {
 
     /// Sets the health status of a service.
     #[track_caller]
-    fn say(&mut self, service: &str, status: &str) {
+    fn set_status(&mut self, service: &str, status: &str) {
         let stdin = self.0.stdin.as_mut().expect("standard input is piped");
         writeln!(stdin, "{service} {status}").expect("the server runs");
-        let mut said = String::new();
+        let mut reply = String::new();
         let stdout = self.0.stdout.as_mut().expect("standard output is piped");
-        BufReader::new(stdout).read_line(&mut said).expect("the server runs");
-        assert_eq!(said, "said\n");
+        BufReader::new(stdout).read_line(&mut reply).expect("the server runs");
+        assert_eq!(reply, "said\n");
     }
 }
 
@@ -191,10 +191,10 @@ fn grpc_probes_ask_a_grpc_server_how_it_is() {
     let address = cluster.field("pod/health", "{.status.podIP}");
     let mut health = Health::start(&format!("{address}:50051"));
     cluster.await_event("health", "error: health rpc probe failed: code 5: ");
-    health.say("shop", "NOT_SERVING");
+    health.set_status("shop", "NOT_SERVING");
     cluster.await_event("health", "service unhealthy (responded with \"NOT_SERVING\")");
     assert_eq!(cluster.field("pod/health", READY), "False");
-    health.say("shop", "SERVING");
+    health.set_status("shop", "SERVING");
     cluster.await_ready("health");
     // A component that serves HTTP but not gRPC is probed in process.
     serve(&cluster, "other", "any", "    readinessProbe: {grpc: {port: 8080}, periodSeconds: 1}");
@@ -211,7 +211,7 @@ fn a_startup_probe_holds_the_others_back() {
     cluster.await_event("slow", "Unhealthy: Startup probe failed: HTTP probe failed with statuscode: 503");
     let started = "{.status.containerStatuses[0].started} {.status.containerStatuses[0].ready}";
     assert_eq!(cluster.field("pod/slow", started), "false false");
-    ask_pod(&cluster, "slow", "/write?/state/started");
+    request_pod(&cluster, "slow", "/write?/state/started");
     cluster.await_ready("slow");
     assert_eq!(cluster.field("pod/slow", started), "true true");
     assert_eq!(cluster.field("pod/slow", RESTARTS), "0");
@@ -294,7 +294,7 @@ spec:
 }
 
 #[test]
-fn a_request_beyond_the_memory_limit_fails_alone_and_is_told() {
+fn a_request_beyond_the_memory_limit_fails_alone_and_is_reported() {
     let cluster = Cluster::start();
     serve(&cluster, "hungry", "any", "    resources: {limits: {memory: 16Mi}}");
     cluster.await_ready("hungry");

@@ -6,8 +6,8 @@ use serde_json::Value;
 /// The status and the body of a GET.
 #[track_caller]
 fn get(cluster: &Cluster, accept: &str, path: &str) -> (u16, String) {
-    let answer = cluster.curl_api(&["-H", &format!("Accept: {accept}"), "-w", "\n%{http_code}"], path);
-    let (body, code) = answer.rsplit_once('\n').expect("the code comes last");
+    let response = cluster.curl_api(&["-H", &format!("Accept: {accept}"), "-w", "\n%{http_code}"], path);
+    let (body, code) = response.rsplit_once('\n').expect("the code comes last");
     (code.parse().expect("a number"), body.to_owned())
 }
 

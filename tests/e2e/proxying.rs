@@ -18,9 +18,12 @@ fn pods_and_services_answer_through_the_api() {
     for name in
         ["pods/unruly", "pods/unruly:80", "services/unruly", "services/unruly:80", "services/http:unruly:"]
     {
-        let told = get(&format!("{name}/proxy/request?a=b%2Fc&d=e")).ok();
-        assert!(told.contains(" /request?a=b%2Fc&d=e\n"), "{name}: {told}");
-        assert!(told.contains(&format!("x-forwarded-uri: {IN_DEFAULT}/{name}/proxy/request")), "{told}");
+        let received = get(&format!("{name}/proxy/request?a=b%2Fc&d=e")).ok();
+        assert!(received.contains(" /request?a=b%2Fc&d=e\n"), "{name}: {received}");
+        assert!(
+            received.contains(&format!("x-forwarded-uri: {IN_DEFAULT}/{name}/proxy/request")),
+            "{received}"
+        );
     }
     let large = cluster.curl_api(&[], &format!("{IN_DEFAULT}/pods/unruly/proxy/large?5000000"));
     assert_eq!(large.len(), 5_000_000);
@@ -54,7 +57,7 @@ fn pods_and_services_answer_through_the_api() {
 }
 
 #[test]
-fn pods_are_not_told_who_asks_and_rights_count_by_verb() {
+fn pods_do_not_see_the_callers_identity_and_permissions_apply_by_verb() {
     let cluster = Cluster::start();
     super::kubectl::deploy_unruly(&cluster);
     cluster.apply(
@@ -78,9 +81,9 @@ subjects: [{kind: ServiceAccount, name: default, namespace: default}]
         curl.args(["-H", "X-Remote-User: eve", "-H", "X-Own: kept"]).args(args);
         run(curl.arg(format!("{}{IN_DEFAULT}/{path}", cluster.banner_field("api"))), "").ok()
     };
-    let told = ask(&[], "pods/unruly/proxy/request").to_lowercase();
-    assert!(told.contains("x-own: kept"), "{told}");
-    assert!(!told.contains("authorization") && !told.contains("x-remote-user"), "{told}");
+    let received = ask(&[], "pods/unruly/proxy/request").to_lowercase();
+    assert!(received.contains("x-own: kept"), "{received}");
+    assert!(!received.contains("authorization") && !received.contains("x-remote-user"), "{received}");
     let refused = ask(&["-X", "POST"], "pods/unruly/proxy/request");
     assert!(refused.contains("cannot create resource \\\"pods/proxy\\\""), "{refused}");
     let refused = ask(&[], "services/unruly/proxy/request");
@@ -120,14 +123,14 @@ fn a_connection_that_a_pod_takes_over_is_handed_through() {
         "GET {IN_DEFAULT}/pods/talker:7000/proxy/talk HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n"
     );
     client.write_all(ask.as_bytes()).expect("it is taken");
-    let mut answer = BufReader::new(client.try_clone().expect("a second handle"));
+    let mut response = BufReader::new(client.try_clone().expect("a second handle"));
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        assert_ne!(answer.read_line(&mut head).expect("an answer"), 0, "it ended: {head}");
+        assert_ne!(response.read_line(&mut head).expect("an answer"), 0, "it ended: {head}");
     }
     assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
     client.write_all(b"hello").expect("it is taken");
-    let mut said = [0; 5];
-    answer.read_exact(&mut said).expect("it answers");
-    assert_eq!(&said, b"HELLO");
+    let mut reply = [0; 5];
+    response.read_exact(&mut reply).expect("it answers");
+    assert_eq!(&reply, b"HELLO");
 }

@@ -124,7 +124,7 @@ fn a_service_account_comes_in_with_a_token_until_it_is_deleted() {
 
 #[test]
 fn a_pod_finds_its_token_the_authority_and_its_namespace() {
-    const FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+    const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
     let cluster = Cluster::start();
     cluster.push_guest("unruly");
     cluster.kubectl(&["create", "serviceaccount", "robot"]).ok();
@@ -148,14 +148,14 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80}}]}}
         cluster.await_ready(name);
         cluster.await_response(name, "/");
     }
-    assert_eq!(cluster.await_response("open", &format!("/list?{FOLDER}")), "ca.crt namespace token\n");
-    assert_eq!(cluster.await_response("open", &format!("/read?{FOLDER}/namespace")), "default");
+    assert_eq!(cluster.await_response("open", &format!("/list?{DIRECTORY}")), "ca.crt namespace token\n");
+    assert_eq!(cluster.await_response("open", &format!("/read?{DIRECTORY}/namespace")), "default");
     let authority =
         std::fs::read_to_string(cluster.data_dir().join("pki/ca.crt")).expect("the authority's file");
-    assert_eq!(cluster.await_response("open", &format!("/read?{FOLDER}/ca.crt")), authority);
-    assert_ne!(cluster.curl("closed", "default", &format!("/list?{FOLDER}")).0, 200);
+    assert_eq!(cluster.await_response("open", &format!("/read?{DIRECTORY}/ca.crt")), authority);
+    assert_ne!(cluster.curl("closed", "default", &format!("/list?{DIRECTORY}")).0, 200);
 
-    let token = cluster.await_response("open", &format!("/read?{FOLDER}/token"));
+    let token = cluster.await_response("open", &format!("/read?{DIRECTORY}/token"));
     let whoami = with_token(&cluster, token.trim(), &["auth", "whoami"]).expect("answered");
     assert_has(&whoami, &["system:serviceaccount:default:robot", "pod-name", "open"]);
     cluster.kubectl(&["delete", "pod", "open", "--timeout=60s"]).ok();

@@ -45,25 +45,25 @@ fn objects_survive_sigkill() {
 fn a_taken_port_is_named_and_changes_nothing() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound").to_string();
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let error = dev(folder.path(), &address).err();
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let error = dev(directory.path(), &address).err();
     assert!(error.contains(&format!("cannot listen on {address}")), "{error}");
     assert!(error.contains("try: use another address, such as --listen 127.0.0.1:0"), "{error}");
-    assert!(!folder.path().join("store").exists());
+    assert!(!directory.path().join("store").exists());
 
-    let error = run(&mut dev_at(folder.path(), ANY, &address), "").err();
+    let error = run(&mut dev_at(directory.path(), ANY, &address), "").err();
     assert!(error.contains(&format!("cannot listen on {address}")), "{error}");
     assert!(error.contains("try: use another address, such as --ingress 127.0.0.1:0"), "{error}");
     let mut server = Command::new(isopod());
     server.args(["server", "--init", "--listen", ANY, "--peer-listen", &address, "--data-dir"]);
-    let error = run(server.arg(folder.path().join("server")), "").err();
+    let error = run(server.arg(directory.path().join("server")), "").err();
     assert!(error.contains("try: use another address, such as --peer-listen 127.0.0.1:0"), "{error}");
 }
 
 #[test]
 fn a_privileged_port_is_named_with_the_remedy() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let data_dir = folder.path().join("data");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let data_dir = directory.path().join("data");
     for (option, address, [listen, ingress]) in [
         ("--listen", "127.0.0.1:443", ["127.0.0.1:443", ANY]),
         ("--ingress", "127.0.0.1:80", [ANY, "127.0.0.1:80"]),
@@ -81,7 +81,7 @@ fn a_privileged_port_is_named_with_the_remedy() {
 }
 
 #[test]
-fn a_second_process_on_a_folder_is_refused() {
+fn a_second_process_on_a_directory_is_refused() {
     let cluster = Cluster::start();
     let error = dev(cluster.data_dir(), "127.0.0.1:0").err();
     assert!(error.contains("locked") || error.contains("in use"), "{error}");
@@ -90,15 +90,15 @@ fn a_second_process_on_a_folder_is_refused() {
 }
 
 /// The largest file below a directory.
-pub(crate) fn largest(folder: &Path) -> PathBuf {
+pub(crate) fn largest(directory: &Path) -> PathBuf {
     let mut files = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).expect("a readable folder") {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory).expect("a readable folder") {
             let entry = entry.expect("a readable entry");
             let metadata = entry.metadata().expect("a readable file");
             if metadata.is_dir() {
-                folders.push(entry.path())
+                directories.push(entry.path())
             } else {
                 files.push((metadata.len(), entry.path()))
             }
@@ -151,12 +151,12 @@ fn the_apis_own_service_leads_to_it_after_a_restart_on_another_port() {
     cluster.await_field("endpoints/kubernetes", "{.subsets[0].ports[0].port}", &port(&cluster));
     // The API responds at its Service address; without a certificate it reveals only its version.
     let url = format!("https://{}/version", cluster.field("service/kubernetes", "{.spec.clusterIP}"));
-    let answer = eventually("the API answers at its Service address", || {
+    let response = eventually("the API answers at its Service address", || {
         let outcome = run(
             Command::new("curl").args(["--silent", "--show-error", "--insecure", "--max-time", "10", &url]),
             "",
         );
         if outcome.success { Ok(outcome.stdout) } else { Err(outcome.stderr) }
     });
-    assert!(answer.contains("v1.36.0"), "{answer}");
+    assert!(response.contains("v1.36.0"), "{response}");
 }

@@ -16,15 +16,15 @@ fn what_was_pushed_is_an_oci_artifact() {
     let tags: Value = serde_json::from_str(&cluster.curl_api(&[], "/v2/tools/tool/tags/list")).expect("JSON");
     assert_eq!(tags, json!({"name": "tools/tool", "tags": ["v1"]}));
     let manifest = cluster.curl_api(&[], "/v2/tools/tool/manifests/v1");
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = folder.path().join("manifest");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let file = directory.path().join("manifest");
     std::fs::write(&file, &manifest).expect("written");
     assert!(pushed.contains(&sha256(&file)), "{pushed}");
     let manifest: Value = serde_json::from_str(&manifest).expect("JSON");
     assert_eq!(manifest["layers"][0]["mediaType"], "application/wasm");
     assert_eq!(manifest["layers"][0]["digest"], sha256(&tool));
     let digest = manifest["layers"][0]["digest"].as_str().expect("a digest");
-    let blob = folder.path().join("blob");
+    let blob = directory.path().join("blob");
     let output = blob.display().to_string();
     cluster.curl_api(&["--output", &output], &format!("/v2/tools/tool/blobs/{digest}"));
     assert_eq!(std::fs::read(&blob).expect("it was fetched"), std::fs::read(&tool).expect("it is there"));
@@ -60,8 +60,8 @@ fn config_of(cluster: &Cluster, repository: &str) -> Value {
 #[test]
 fn an_artifact_pushed_by_another_tool_runs() {
     let cluster = Cluster::start();
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let config = folder.path().join("config");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let config = directory.path().join("config");
     std::fs::write(&config, "{}").expect("written");
     let descriptor = |kind: &str, file: &Path| {
         let size = std::fs::metadata(file).expect("it is there").len();

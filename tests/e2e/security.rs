@@ -25,8 +25,8 @@ fn without_an_identity_only_health_and_version_answer() {
         "/v2/",
         "/openapi/v3",
     ] {
-        let answer = ask(path);
-        assert!(answer.ends_with("\n403") || answer.ends_with("\n401"), "{path}: {answer}");
+        let response = ask(path);
+        assert!(response.ends_with("\n403") || response.ends_with("\n401"), "{path}: {response}");
     }
     let denied = ask("/api/v1/namespaces/default/pods");
     assert!(
@@ -68,8 +68,8 @@ fn the_kubeconfig_and_the_files_of_pods_are_readable_by_their_owner_only() {
     assert_eq!(mode & 0o777, 0o600);
     let of_node = ["claims", "images", "logs", "volumes"].map(|name| format!("nodes/isopod/{name}"));
     for name in of_node.iter().map(String::as_str).chain(["registry", "store"]) {
-        let folder = std::fs::metadata(cluster.data_dir().join(name)).expect("it exists");
-        assert_eq!(folder.permissions().mode() & 0o777, 0o700, "{name}");
+        let metadata = std::fs::metadata(cluster.data_dir().join(name)).expect("it exists");
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o700, "{name}");
     }
 }
 
@@ -92,9 +92,9 @@ fn a_join_token_does_not_take_the_place_of_a_node_of_dev() {
     let cluster = Cluster::start();
     let token = cluster.isopod(&["token", "create", "--role", "node"]).ok();
     let api = cluster.kubectl(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"]).ok();
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary folder");
     let args = ["--server", api.trim_start_matches("https://"), "--token", token.trim(), "--name", "isopod"];
-    let error = run(&mut isopod_tests::node::Node::command(folder.path(), &args), "").err();
+    let error = run(&mut isopod_tests::node::Node::command(directory.path(), &args), "").err();
     assert!(error.contains("node isopod already exists"), "{error}");
 }
 

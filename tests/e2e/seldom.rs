@@ -46,9 +46,9 @@ fn workloads_with_histories_of_their_own_are_rolled_out_and_back() {
 
 /// A certificate signing request for the user jane, and her key.
 fn certificate_request(cluster: &Cluster) -> String {
-    let folder = cluster.data_dir();
+    let directory = cluster.data_dir();
     let mut openssl = Command::new("openssl");
-    openssl.current_dir(folder).args([
+    openssl.current_dir(directory).args([
         "req",
         "-new",
         "-newkey",
@@ -58,7 +58,7 @@ fn certificate_request(cluster: &Cluster) -> String {
         "/CN=jane/O=dev",
     ]);
     run(openssl.args(["-keyout", "jane.key", "-out", "jane.csr"]), "").ok();
-    let encoded = run(Command::new("base64").arg("-w0").arg(folder.join("jane.csr")), "").ok();
+    let encoded = run(Command::new("base64").arg("-w0").arg(directory.join("jane.csr")), "").ok();
     format!(
         "apiVersion: certificates.k8s.io/v1\nkind: CertificateSigningRequest\nmetadata: {{name: jane}}\nspec:\n  \
          signerName: kubernetes.io/kube-apiserver-client\n  usages: [client auth]\n  request: {encoded}\n"
@@ -167,8 +167,8 @@ fn what_is_left_of_kubectl_works_too() {
     let printed = BufReader::new(proxy.stdout.take().expect("piped")).read_line(&mut line);
     let address = line.trim().rsplit(' ').next().unwrap_or_default().to_owned();
     let url = format!("http://{address}/api/v1/namespaces/default/pods/one");
-    let answer = run(Command::new("curl").args(["--silent", "--max-time", "30", &url]), "");
+    let response = run(Command::new("curl").args(["--silent", "--max-time", "30", &url]), "");
     proxy.kill().expect("kubectl can be ended");
     proxy.wait().expect("kubectl can be waited for");
-    assert!(printed.is_ok() && answer.ok().contains("\"kind\": \"Pod\""), "{line}");
+    assert!(printed.is_ok() && response.ok().contains("\"kind\": \"Pod\""), "{line}");
 }

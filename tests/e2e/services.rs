@@ -102,19 +102,19 @@ fn components_call_services_by_every_form_of_their_name() {
         ("here", "alias"),
         ("there", "alias.here.svc.cluster.local"),
     ] {
-        let answer = fetched(&cluster, namespace, &format!("{host}/x"));
+        let response = fetched(&cluster, namespace, &format!("{host}/x"));
         assert!(
-            answer.starts_with("200 ") && answer.contains("Hello from web-"),
-            "{host} in {namespace}: {answer}"
+            response.starts_with("200 ") && response.contains("Hello from web-"),
+            "{host} in {namespace}: {response}"
         );
     }
     // Short names resolve in the client's own namespace, and unknown names do not resolve.
     for (namespace, host) in [("here", "web"), ("here", "web.nowhere.svc.cluster.local"), ("there", "alias")]
     {
-        let answer = fetched(&cluster, namespace, &format!("{host}/x"));
+        let response = fetched(&cluster, namespace, &format!("{host}/x"));
         assert!(
-            answer.starts_with("no response") || answer.starts_with("not sent"),
-            "{host} in {namespace}: {answer}"
+            response.starts_with("no response") || response.starts_with("not sent"),
+            "{host} in {namespace}: {response}"
         );
     }
 }
@@ -174,8 +174,11 @@ fn the_world_outside_is_closed_to_components() {
     let outside = std::net::TcpListener::bind("127.5.0.1:0").expect("a free port");
     let address = outside.local_addr().expect("bound");
     for target in [address.to_string(), "example.com".to_owned()] {
-        let answer = fetched(&cluster, "here", &format!("{target}/"));
-        assert!(answer.starts_with("no response") || answer.starts_with("not sent"), "{target}: {answer}");
+        let response = fetched(&cluster, "here", &format!("{target}/"));
+        assert!(
+            response.starts_with("no response") || response.starts_with("not sent"),
+            "{target}: {response}"
+        );
     }
     outside.set_nonblocking(true).expect("it can be asked without waiting");
     assert!(outside.accept().is_err(), "nobody came");
@@ -191,9 +194,9 @@ fn trailers_of_a_component_reach_a_client() {
     let mut curl = Command::new("curl");
     curl.args(["--http2-prior-knowledge", "--silent", "--max-time", "30", "--dump-header", "-"]);
     curl.args(["--header", "Host: unruly.default.localhost", "--header", "TE: trailers"]);
-    let answer = run(curl.args(["--data", "12345", &url]), "").ok();
-    assert!(answer.starts_with("HTTP/2 200"), "{answer}");
-    assert!(answer.contains("x-told: 5"), "{answer}");
+    let response = run(curl.args(["--data", "12345", &url]), "").ok();
+    assert!(response.starts_with("HTTP/2 200"), "{response}");
+    assert!(response.contains("x-told: 5"), "{response}");
 }
 
 #[test]
@@ -222,19 +225,19 @@ fn a_load_balancer_answers_at_the_address_of_the_node_and_the_next_waits_for_its
             .kubectl(&["expose", "pod/unruly", "--type=LoadBalancer", "--target-port=80", &name, &port])
             .ok();
     };
-    let await_answer = || {
+    let await_ok = || {
         eventually("the port answers at the node's address", || {
             let mut curl = Command::new("curl");
             curl.args(["--silent", "--max-time", "5", "--write-out", "\n%{http_code}"]);
             let output = curl.arg(format!("http://127.0.0.1:{port}/")).output().expect("curl runs");
-            let answer = String::from_utf8_lossy(&output.stdout).into_owned();
-            if answer.ends_with("\n200") { Ok(()) } else { Err(answer) }
+            let response = String::from_utf8_lossy(&output.stdout).into_owned();
+            if response.ends_with("\n200") { Ok(()) } else { Err(response) }
         });
     };
     let addresses = "{.status.loadBalancer.ingress[*].ip}";
     expose("first");
     cluster.await_field("service/first", addresses, "127.0.0.1");
-    await_answer();
+    await_ok();
 
     expose("second");
     let event = cluster.await_event("second", &format!("default/first already uses port {port}/TCP"));
@@ -248,5 +251,5 @@ fn a_load_balancer_answers_at_the_address_of_the_node_and_the_next_waits_for_its
 
     cluster.kubectl(&["delete", "service/first"]).ok();
     cluster.await_field("service/second", addresses, "127.0.0.1");
-    await_answer();
+    await_ok();
 }

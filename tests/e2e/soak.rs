@@ -16,22 +16,22 @@ const BALLAST_BYTES: usize = 60_000;
 
 /// The process's resource usage.
 #[derive(Debug)]
-struct Held {
+struct Usage {
     descriptors: usize,
     threads: usize,
     /// Resident memory, excluding file-backed pages, which the kernel may load and reclaim at any time.
     memory_kib: usize,
 }
 
-impl Held {
-    fn by(cluster: &Cluster) -> Held {
+impl Usage {
+    fn by(cluster: &Cluster) -> Usage {
         let process = format!("/proc/{}", cluster.pid());
         let status = std::fs::read_to_string(format!("{process}/status")).expect("the kernel tells");
         let number = |name: &str| {
             let found = status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
             found.and_then(|number| number.parse().ok()).expect("the process lives")
         };
-        Held {
+        Usage {
             descriptors: std::fs::read_dir(format!("{process}/fd")).expect("the kernel tells").count(),
             threads: number("Threads:"),
             memory_kib: number("RssAnon:"),
@@ -39,7 +39,7 @@ impl Held {
     }
 
     /// Whether usage has not grown from `before`, apart from normal fluctuation.
-    fn is_about(&self, before: &Held) -> bool {
+    fn is_about(&self, before: &Usage) -> bool {
         // Two thread pools for CPU-bound guests start when the first guest appears to be CPU-bound.
         let for_guests = 2 * std::thread::available_parallelism().map_or(1, usize::from);
         self.descriptors <= before.descriptors + 16
@@ -55,13 +55,13 @@ fn kubectl(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 /// Scales up. Each pod runs an instance for its probe.
-fn pods_come(cluster: &Cluster) {
+fn scale_up(cluster: &Cluster) {
     kubectl(cluster, &["scale", "deployment/hello", &format!("--replicas={PODS}")]);
     let ready = format!("--for=jsonpath={{.status.readyReplicas}}={PODS}");
     kubectl(cluster, &["wait", "deployment/hello", &ready, "--timeout=60s"]);
 }
 
-fn pods_go(cluster: &Cluster) {
+fn scale_down(cluster: &Cluster) {
     kubectl(cluster, &["scale", "deployment/hello", "--replicas=0"]);
     eventually("the pods are gone", || {
         let first = kubectl(cluster, &["get", "--raw", "/api/v1/namespaces/hello/pods?limit=1"]);
@@ -78,19 +78,19 @@ fn pods_that_come_and_go_leave_no_descriptors_threads_or_memory() {
     let env = vec![("MIMALLOC_PURGE_DELAY".to_owned(), "0".to_owned())];
     let cluster = Cluster::with(Options { env, ..Options::default() });
     deploy_hello(&cluster);
-    pods_go(&cluster);
+    scale_down(&cluster);
     let metadata = json!({"annotations": {"ballast": "x".repeat(BALLAST_BYTES)}});
     let patch = json!({"spec": {"template": {"metadata": metadata}}}).to_string();
     kubectl(&cluster, &["patch", "deployment/hello", "-p", &patch]);
     let rounds = (0..ROUNDS).map(|_| {
-        pods_come(&cluster);
-        pods_go(&cluster);
-        Held::by(&cluster)
+        scale_up(&cluster);
+        scale_down(&cluster);
+        Usage::by(&cluster)
     });
-    let rounds: Vec<Held> = rounds.collect();
+    let rounds: Vec<Usage> = rounds.collect();
     // Blocking threads and free memory are released after a few seconds.
     eventually("the process has what it had when it was warm", || {
-        let now = Held::by(&cluster);
+        let now = Usage::by(&cluster);
         if now.is_about(&rounds[WARM - 1]) { Ok(()) } else { Err(format!("{now:?} after {rounds:#?}")) }
     });
 }

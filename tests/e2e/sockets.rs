@@ -37,17 +37,17 @@ fn keeper_a_raw_tcp_service_is_reached_by_pods_and_clients() {
     cluster.kubectl(&["wait", "-n", "keeper", "deployment/keeper", available, "--timeout=60s"]).ok();
 
     // Another pod, by the Service's name.
-    let told = eventually("the Service leads to it", || {
+    let log = eventually("the Service leads to it", || {
         let pod = format!("writer-{}", std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis());
-        let told = tool(&cluster, &pod, &["ask", "keeper.keeper:6400", "set color green"]);
-        if told.starts_with("not connected") { Err(told) } else { Ok(told) }
+        let log = tool(&cluster, &pod, &["ask", "keeper.keeper:6400", "set color green"]);
+        if log.starts_with("not connected") { Err(log) } else { Ok(log) }
     });
-    assert_eq!(told, "ok\n");
+    assert_eq!(log, "ok\n");
 
     // A WASI 0.3 client, which half-closes the connection after its request.
     cluster.push_guest("command3");
-    let told = run_guest(&cluster, "command3", "reader", &["ask", "keeper.keeper:6400", "get color\n"]);
-    assert_eq!(told, "green\n\n");
+    let log = run_guest(&cluster, "command3", "reader", &["ask", "keeper.keeper:6400", "get color\n"]);
+    assert_eq!(log, "green\n\n");
 
     // A client on this machine, by the Service's address.
     let address =
@@ -58,15 +58,15 @@ fn keeper_a_raw_tcp_service_is_reached_by_pods_and_clients() {
     assert_eq!(answers, ["green", "none"]);
 
     // A destination that is not allowed, and how a developer finds out.
-    let told = tool(&cluster, "outside", &["ask", "127.0.0.5:22", "hello"]);
-    assert!(told.contains("not connected: access-denied"), "{told}");
-    assert!(told.contains("egress to 127.0.0.5:22 is denied"), "{told}");
-    let told = tool(&cluster, "greedy", &["echo", "0.0.0.0:9100"]);
-    assert!(told.contains("on the ports that its spec declares as containerPort (none)"), "{told}");
+    let log = tool(&cluster, "outside", &["ask", "127.0.0.5:22", "hello"]);
+    assert!(log.contains("not connected: access-denied"), "{log}");
+    assert!(log.contains("egress to 127.0.0.5:22 is denied"), "{log}");
+    let log = tool(&cluster, "greedy", &["echo", "0.0.0.0:9100"]);
+    assert!(log.contains("on the ports that its spec declares as containerPort (none)"), "{log}");
 }
 
 /// Two pods that receive datagrams, with WASI 0.2 and 0.3, behind one Service.
-const ANSWERERS: &str = "
+const UDP_SERVERS: &str = "
 apiVersion: v1
 kind: Pod
 metadata: {name: two, labels: {app: names}}
@@ -89,7 +89,7 @@ fn a_service_of_datagrams_answers_pods_and_clients() {
     for guest in ["tool", "command3"] {
         cluster.push_guest(guest);
     }
-    cluster.apply(ANSWERERS);
+    cluster.apply(UDP_SERVERS);
     cluster.await_ready("two");
     cluster.await_ready("three");
 
@@ -99,19 +99,19 @@ fn a_service_of_datagrams_answers_pods_and_clients() {
         let client = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         client.set_read_timeout(Some(Duration::from_millis(200))).expect("it can be set");
         client.connect((address, port)).expect("an address");
-        let answer = eventually(&format!("{address} answers"), || {
-            let mut answer = [0; 64];
-            let received = client.send(b"hello").and_then(|_| client.recv(&mut answer));
-            received.map(|length| answer[..length].to_vec()).map_err(|error| error.to_string())
+        let response = eventually(&format!("{address} answers"), || {
+            let mut response = [0; 64];
+            let received = client.send(b"hello").and_then(|_| client.recv(&mut response));
+            received.map(|length| response[..length].to_vec()).map_err(|error| error.to_string())
         });
-        assert_eq!(answer, b"hello, hello");
+        assert_eq!(response, b"hello, hello");
     }
 
     // Pods, by the Service's name. They check that the reply comes from the Service's address.
     for guest in ["tool", "command3"] {
-        let told = run_guest(&cluster, guest, &format!("{guest}-asks"), &["tell", "names:5353", "hello"]);
-        assert_eq!(told, "hello, hello\n");
+        let log = run_guest(&cluster, guest, &format!("{guest}-asks"), &["tell", "names:5353", "hello"]);
+        assert_eq!(log, "hello, hello\n");
     }
-    let told = tool(&cluster, "outside", &["tell", "127.0.0.5:53", "hello"]);
-    assert!(told.contains("failed to send a datagram: egress to 127.0.0.5:53 is denied"), "{told}");
+    let log = tool(&cluster, "outside", &["tell", "127.0.0.5:53", "hello"]);
+    assert!(log.contains("failed to send a datagram: egress to 127.0.0.5:53 is denied"), "{log}");
 }

@@ -135,10 +135,10 @@ fn an_application_of_several_components_runs_as_one_container() {
         assert!(status >= 400 && (expected == "Err" || body.contains(expected)), "{path}: {status} {body}");
     }
     eventually("the log and the events name the remedies", || {
-        let said =
+        let output =
             cluster.kubectl(&["logs", "deployment/shop"]).ok() + &cluster.kubectl(&["get", "events"]).ok();
         let remedies = ["allowed_outbound_hosts", "SPIN_VARIABLE_UNSET"];
-        if remedies.iter().all(|remedy| said.contains(remedy)) { Ok(()) } else { Err(said) }
+        if remedies.iter().all(|remedy| output.contains(remedy)) { Ok(()) } else { Err(output) }
     });
 
     // This many files are packed as an archive. The download comes from the cache, and the store outlives the rollout.

@@ -59,14 +59,14 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-fn complain(what: &str, found: &[String]) {
+fn assert_none(what: &str, found: &[String]) {
     assert!(found.is_empty(), "{what}:\n{}", found.join("\n"));
 }
 
 #[test]
 fn every_source_file_says_what_it_is_for() {
     let silent = tracked(".rs").into_iter().filter(|path| !read(path).starts_with("//!"));
-    complain(
+    assert_none(
         "files without a //! header",
         &silent.map(|path| path.display().to_string()).collect::<Vec<_>>(),
     );
@@ -78,7 +78,7 @@ fn source_files_stay_readable_in_one_sitting() {
         let lines = read(&path).lines().count();
         (lines > FILE_LINES_MAX).then(|| format!("{} has {lines} lines", path.display()))
     });
-    complain("files that are too long", &long.collect::<Vec<_>>());
+    assert_none("files that are too long", &long.collect::<Vec<_>>());
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn crates_depend_only_on_lower_layers() {
             }
         }
     }
-    complain("dependencies that ARCHITECTURE.md does not allow", &wrong);
+    assert_none("dependencies that ARCHITECTURE.md does not allow", &wrong);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn raft_wasmtime_and_bollard_are_each_used_by_one_crate() {
             }
         }
     }
-    complain("libraries outside the crate that wraps them", &wrong);
+    assert_none("libraries outside the crate that wraps them", &wrong);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn top_level_modules_have_no_cycles() {
         let files = files.map(|path| (path.strip_prefix(&source).expect("filtered").to_owned(), read(&path)));
         found.extend(cycles::find(files).map(|cycle| format!("{}: {cycle}", directory.display())));
     }
-    complain("import cycles", &found);
+    assert_none("import cycles", &found);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn no_test_passes_without_running() {
     let silent =
         tracked(".rs").into_iter().filter(|path| notices.iter().any(|notice| read(path).contains(notice)));
     let silent: Vec<_> = silent.map(|path| path.display().to_string()).collect();
-    complain(
+    assert_none(
         "tests that return early; mark them #[ignore = \"needs root\"] or skip them in tests/tools.sh",
         &silent,
     );
@@ -154,7 +154,7 @@ fn rules_depend_on_their_arguments_alone() {
         let found = IMPURE.iter().filter(|word| text.contains(*word));
         found.map(|word| format!("{} uses {word}", path.display())).collect::<Vec<_>>()
     });
-    complain("rules that ask more than they are told", &impure.collect::<Vec<_>>());
+    assert_none("rules that ask more than they are told", &impure.collect::<Vec<_>>());
 }
 
 #[test]
@@ -169,20 +169,20 @@ fn no_task_is_left_to_itself() {
         let found = text.lines().skip(1).zip(text.lines()).zip(2..).filter(|(lines, _)| is_statement(*lines));
         found.map(|(_, number)| format!("{}:{number}", path.display())).collect::<Vec<_>>()
     });
-    complain("tasks that nobody owns", &detached.collect::<Vec<_>>());
+    assert_none("tasks that nobody owns", &detached.collect::<Vec<_>>());
 }
 
 #[test]
 fn every_dependency_is_used() {
     let mut unused = Vec::new();
     for manifest in tracked("/Cargo.toml") {
-        let folder = manifest.parent().expect("a file lies in a folder");
+        let directory = manifest.parent().expect("a file lies in a folder");
         let text = read(&manifest);
         if !text.contains("name = \"isopod") {
             continue;
         }
         let is_own =
-            |path: &PathBuf| ["src", "tests", "e2e"].iter().any(|own| path.starts_with(folder.join(own)));
+            |path: &PathBuf| ["src", "tests", "e2e"].iter().any(|own| path.starts_with(directory.join(own)));
         let code: String = tracked(".rs").into_iter().filter(is_own).map(|path| read(&path)).collect();
         let sections = text.split("\n[").filter(|section| section.contains("dependencies]\n"));
         let names =
@@ -193,7 +193,7 @@ fn every_dependency_is_used() {
                 .map(|(name, _)| format!("{} does not use {name}", manifest.display())),
         );
     }
-    complain("dependencies that cost and give nothing", &unused);
+    assert_none("dependencies that cost and give nothing", &unused);
 }
 
 /// Whether the path is in the code, and not as the end of a longer name.
@@ -212,7 +212,7 @@ fn nothing_is_left_for_later_without_an_issue() {
             .map(|(number, line)| format!("{}:{}: {}", path.display(), number + 1, line.trim()))
             .collect::<Vec<_>>()
     });
-    complain("left-overs", &bare.collect::<Vec<_>>());
+    assert_none("left-overs", &bare.collect::<Vec<_>>());
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn pods_that_need_what_is_not_there_yet_say_so() {
 }
 
 #[test]
-fn what_a_component_has_no_use_of_is_told_when_it_is_applied() {
+fn fields_that_a_component_ignores_cause_a_warning_on_apply() {
     let cluster = Cluster::start();
     cluster.push_guest("tool");
     let pods = |pod: &str, container: &str| {
@@ -57,25 +57,25 @@ spec:
     };
     let more =
         pods("hostPID: true", "workingDir: /x, securityContext: {privileged: true, runAsNonRoot: true}");
-    let told = cluster.kubectl_with(&["apply", "-f", "-"], &more);
+    let outcome = cluster.kubectl_with(&["apply", "-f", "-"], &more);
     for words in [
         "Warning: spec.template.spec.containers[0]: no effect on a WebAssembly component: workingDir, securityContext.privileged\n",
         "Warning: spec.template.spec: no effect on a WebAssembly component: hostPID\n",
     ] {
-        assert!(told.success && told.stderr.contains(words), "{}", told.stderr);
+        assert!(outcome.success && outcome.stderr.contains(words), "{}", outcome.stderr);
     }
     for (names, fields) in [
         ("dnsPolicy: None, dnsConfig: {nameservers: [127.0.0.8]}", "dnsConfig, dnsPolicy"),
         ("dnsPolicy: Default, hostAliases: [{ip: 127.0.0.9, hostnames: [db]}]", "hostAliases, dnsPolicy"),
     ] {
-        let told = cluster.kubectl_with(&["apply", "-f", "-"], &pods(names, "args: [a]"));
+        let outcome = cluster.kubectl_with(&["apply", "-f", "-"], &pods(names, "args: [a]"));
         let words = format!("Warning: spec.template.spec: no effect on a WebAssembly component: {fields}\n");
-        assert!(told.success && told.stderr.contains(&words), "{}", told.stderr);
+        assert!(outcome.success && outcome.stderr.contains(&words), "{}", outcome.stderr);
     }
     let fewer = pods(
         "hostPID: false, dnsPolicy: ClusterFirst, dnsConfig: {}",
         "securityContext: {runAsNonRoot: true, capabilities: {drop: [ALL]}}",
     );
-    let told = cluster.kubectl_with(&["apply", "-f", "-"], &fewer);
-    assert!(told.success && told.stderr.is_empty(), "{}", told.stderr);
+    let outcome = cluster.kubectl_with(&["apply", "-f", "-"], &fewer);
+    assert!(outcome.success && outcome.stderr.is_empty(), "{}", outcome.stderr);
 }

@@ -79,23 +79,23 @@ spec: {selector: {app: pair}, ports: [{port: 80, targetPort: 82}]}
 
     // An emptyDir lives as long as its pod: a new pod of the same name starts with an empty one.
     let uid = cluster.field("pod/pair", "{.metadata.uid}");
-    let folder = cluster.data_dir().join("nodes/isopod/volumes").join(uid);
-    assert!(folder.join("shared/second").exists(), "{}", folder.display());
+    let directory = cluster.data_dir().join("nodes/isopod/volumes").join(uid);
+    assert!(directory.join("shared/second").exists(), "{}", directory.display());
     cluster.kubectl(&["delete", "pod", "pair", "--timeout=60s"]).ok();
     eventually("the volume goes with its pod", || {
-        if folder.exists() { Err(folder.display().to_string()) } else { Ok(()) }
+        if directory.exists() { Err(directory.display().to_string()) } else { Ok(()) }
     });
 }
 
 #[test]
 fn a_volume_holds_the_files_of_an_image() {
     let (cluster, registry) = (Cluster::start(), ImageRegistry::start());
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    std::fs::create_dir(folder.path().join("models")).expect("it can be made");
-    std::fs::write(folder.path().join("models/small"), "weights\n").expect("it can be written");
-    let layer = folder.path().join("layer.tar");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    std::fs::create_dir(directory.path().join("models")).expect("it can be made");
+    std::fs::write(directory.path().join("models/small"), "weights\n").expect("it can be written");
+    let layer = directory.path().join("layer.tar");
     let mut tar = Command::new("tar");
-    tar.arg("--create").arg("--file").arg(&layer).arg("--directory").arg(folder.path()).arg("models");
+    tar.arg("--create").arg("--file").arg(&layer).arg("--directory").arg(directory.path()).arg("models");
     run(&mut tar, "").ok();
     registry.add("v1", "amd64", &layer);
     let image = registry.image("v1");
@@ -118,8 +118,9 @@ fn a_volume_holds_the_files_of_an_image() {
 
     let absent = registry.image("none");
     serve_files(&cluster, "waits", mounts, &format!("[{{name: image, image: {{reference: '{absent}'}}}}]"));
-    let told = format!("FailedMount: MountVolume.SetUp failed for volume \"image\" : {absent}: not found");
-    cluster.await_event("waits", &told);
+    let expected =
+        format!("FailedMount: MountVolume.SetUp failed for volume \"image\" : {absent}: not found");
+    cluster.await_event("waits", &expected);
 }
 
 #[test]
@@ -256,7 +257,7 @@ fn a_missing_config_map_secret_or_key_is_named_and_awaited() {
 }
 
 #[test]
-fn a_host_path_is_the_machines_own_folder_and_read_only_when_mounted_so() {
+fn a_host_path_is_the_machines_own_directory_and_read_only_when_mounted_so() {
     let cluster = Cluster::start();
     let host = tempfile::tempdir().expect("a temporary folder");
     std::fs::write(host.path().join("there"), "of the host").expect("written");
@@ -318,9 +319,9 @@ fn an_empty_dir_in_memory_holds_its_size_and_no_more() {
     assert_eq!(cluster.await_response("quick", "/write?/memory/a"), "done\n");
     assert_eq!(cluster.await_response("quick", "/read?/fixed/a"), "written\n");
     let uid = cluster.field("pod/quick", "{.metadata.uid}");
-    let folder = cluster.data_dir().join("nodes/isopod/volumes").join(uid).join("m");
-    std::fs::create_dir(folder.join("cache")).expect("a folder takes none of it");
-    std::fs::write(folder.join("large"), vec![1; 1 << 20]).expect_err("it is full");
+    let directory = cluster.data_dir().join("nodes/isopod/volumes").join(uid).join("m");
+    std::fs::create_dir(directory.join("cache")).expect("a folder takes none of it");
+    std::fs::write(directory.join("large"), vec![1; 1 << 20]).expect_err("it is full");
     // The scan that evicts this pod also sees the full volume.
     serve_files(&cluster, "grows", "[{name: e, mountPath: /e}]", "[{name: e, emptyDir: {sizeLimit: 1Ki}}]");
     assert_eq!(cluster.await_response("grows", "/write?/e/a"), "done\n");
@@ -329,13 +330,13 @@ fn an_empty_dir_in_memory_holds_its_size_and_no_more() {
     let (status, body) = cluster.curl("quick", "default", "/write?/memory/b");
     assert_eq!((status, body.trim()), (503, "StorageFull"));
     cluster.kubectl(&["delete", "pod", "quick", "--timeout=60s"]).ok();
-    await_given_back(&folder);
+    await_removed(&directory);
 }
 
 #[track_caller]
-pub(crate) fn await_given_back(folder: &Path) {
+pub(crate) fn await_removed(directory: &Path) {
     eventually("the volume is given back", || {
-        if folder.exists() { Err(folder.display().to_string()) } else { Ok(()) }
+        if directory.exists() { Err(directory.display().to_string()) } else { Ok(()) }
     });
 }
 
@@ -357,8 +358,8 @@ fn an_empty_dir_in_memory_holds_no_more_than_the_limit_of_its_pod() {
         assert_eq!(std::fs::metadata(file).expect("it is there").len(), 64 << 20, "{name}");
     }
     cluster.kubectl(&["delete", "pod", "bound", "--timeout=60s"]).ok();
-    let folder = cluster.data_dir().join("nodes/isopod/volumes").join(uid);
-    await_given_back(&folder);
+    let directory = cluster.data_dir().join("nodes/isopod/volumes").join(uid);
+    await_removed(&directory);
 }
 
 #[test]
@@ -376,12 +377,12 @@ fn init_containers_run_again_when_a_volume_in_memory_has_lost_their_files() {
     ));
     cluster.kubectl(&["expose", "pod", "filled"]).ok();
     cluster.await_response("filled", "/read?/m/made");
-    let folder =
+    let directory =
         cluster.data_dir().join("nodes/isopod/volumes").join(cluster.field("pod/filled", "{.metadata.uid}"));
     for (is_reboot, restarts) in [(false, "0 1"), (true, "1 2")] {
         cluster.kill();
         if is_reboot {
-            run(Command::new("umount").arg(folder.join("m")), "").ok();
+            run(Command::new("umount").arg(directory.join("m")), "").ok();
         }
         cluster.kill_and_restart();
         let counts =
@@ -390,5 +391,5 @@ fn init_containers_run_again_when_a_volume_in_memory_has_lost_their_files() {
         cluster.await_response("filled", "/read?/m/made");
     }
     cluster.kubectl(&["delete", "pod", "filled", "--timeout=60s"]).ok();
-    await_given_back(&folder);
+    await_removed(&directory);
 }

@@ -55,7 +55,7 @@ fn watches_go_on_elsewhere_over_kills_and_restarts_and_see_every_change_once() {
 /// A watch may be arbitrarily slow while its history is retained. The history is also bounded by size, so large objects
 /// are compacted soon.
 #[test]
-fn a_watch_that_is_too_slow_is_told_that_its_place_is_gone_and_begins_anew_elsewhere() {
+fn a_watch_that_is_too_slow_gets_410_and_relists_on_another_member() {
     let plane = ControlPlane::start(3);
     let runtime = Runtime::new().expect("a runtime can be made");
     runtime.block_on(async {

@@ -44,8 +44,8 @@ fn an_answer_under_way_is_finished_when_its_pod_is_deleted() {
     let cluster = Cluster::start();
     deploy_unruly(&cluster);
     cluster.await_response("unruly", "/");
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let body = folder.path().join("body");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let body = directory.path().join("body");
     let mut curl = std::process::Command::new("curl");
     // Slow enough that the pod is deleted in the middle of it.
     curl.args(["--silent", "--fail", "--limit-rate", "2M", "--max-time", "60", "--output"]).arg(&body);
@@ -181,7 +181,7 @@ fn a_service_answers_on_its_own_address_and_on_its_node_port() {
         format!("127.0.0.1:{}", field("{.spec.ports[0].nodePort}")),
     ];
     for address in addresses {
-        let answer = eventually(&format!("{address} answers"), || {
+        let response = eventually(&format!("{address} answers"), || {
             let mut curl = std::process::Command::new("curl");
             let outcome = isopod_tests::run(
                 curl.args(["--silent", "--show-error", "--max-time", "10", &format!("http://{address}/")]),
@@ -189,7 +189,7 @@ fn a_service_answers_on_its_own_address_and_on_its_node_port() {
             );
             if outcome.success { Ok(outcome.stdout) } else { Err(outcome.stderr) }
         });
-        assert_eq!(answer, "calm\n");
+        assert_eq!(response, "calm\n");
     }
 }
 
