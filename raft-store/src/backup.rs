@@ -1,9 +1,9 @@
-//! A whole store in one file, and a store from one.
+//! Saves a whole store to one file, and restores a store from such a file.
 //!
-//! The file is a snapshot file as every member writes them. What is restored or recovered is a *new cluster* of one voter:
-//! members of the old one cannot talk to it, and join it anew with empty directories. It goes on at a much later revision,
-//! so that whoever knew the old one (a watch that resumes, a list that pages on) is told to read again instead of missing
-//! what happened.
+//! The file is an ordinary snapshot file. A restored or recovered store is a *new cluster* of one voter: members of the
+//! old cluster cannot communicate with it, and must join it with empty directories. It continues at a much later
+//! revision, so that clients of the old cluster (a resuming watch, a paginated list) must relist instead of missing
+//! changes.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -23,21 +23,21 @@ use crate::state::Revision;
 use crate::state_hash;
 use crate::store::Store;
 
-/// More than a cluster writes between a backup and its loss.
+/// More revisions than a cluster writes between a backup and its loss.
 const REVISIONS_SKIPPED: u64 = 1_000_000_000;
 
-/// What a snapshot holds.
+/// Summary of a snapshot's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Saved {
-    /// The cluster it is of.
+    /// The cluster that it belongs to.
     pub cluster: ClusterId,
-    /// The revision it is the state of.
+    /// The revision of its state.
     pub revision: Revision,
-    /// How many keys there are.
+    /// Number of keys.
     pub keys: usize,
     /// Bytes of all keys and values.
     pub data_bytes: u64,
-    /// Tells its entries from others: equal for equal ones.
+    /// Checksum of the entries; equal entries give equal sums.
     pub sum: u64,
 }
 
@@ -54,8 +54,8 @@ impl Saved {
 }
 
 impl Store {
-    /// Writes down a state that has every write acknowledged before the call, on any member. What it is written to must
-    /// be made durable by the caller.
+    /// Writes a state that includes every write acknowledged before the call. Works on any member. The caller must make
+    /// the output durable.
     pub async fn save(&self, into: impl Write + Send + 'static) -> Result<Saved, BackupError> {
         self.linearizable().await?;
         let copy = self.copy().ok_or(ReadError::Closed)?;
@@ -93,8 +93,8 @@ fn items_of(file: &Path) -> Result<Items, OpenError> {
     Items::open(file_to_read(file)?, file.to_owned())
 }
 
-/// Makes a directory from a file that [`Store::save`] wrote: a new cluster of this one member, which has the same entries.
-/// Returns what is in the directory then. Blocks.
+/// Creates a directory from a file that [`Store::save`] wrote, as a new single-member cluster with the same entries.
+/// Returns a summary of the directory's contents. Blocks.
 pub fn restore(dir: &Path, file: &Path, member: MemberId) -> Result<Saved, BackupError> {
     let saved = inspect(file)?;
     let disk = LocalDisk::open(dir)?;
@@ -134,7 +134,7 @@ pub fn create_from(
     found(&disk, machine, config.cluster.unwrap_or_else(new_cluster), config.member)
 }
 
-/// Begins a cluster of one member, with these entries.
+/// Founds a single-member cluster with these entries.
 pub(crate) fn found(
     disk: &dyn Disk,
     machine: Machine,
@@ -147,9 +147,9 @@ pub(crate) fn found(
     Ok(Saved::of(&meta, &machine))
 }
 
-/// Makes the member of this directory the only one of a new cluster, when most others are lost for good. It keeps what is in
-/// its log: every write that it acknowledged or was told of, and perhaps some that were under way; what only the lost ones
-/// had is gone. The driver must not run. Returns what is in the directory then. Blocks.
+/// Makes this directory's member the only member of a new cluster, after a majority is permanently lost. It keeps its
+/// whole log: every write that it acknowledged or received, and possibly some that were in flight. Writes that only the
+/// lost members had are gone. The driver must not be running. Returns a summary of the directory's contents. Blocks.
 pub fn recover(config: &Config) -> Result<Saved, BackupError> {
     recover_disk(config, Arc::new(LocalDisk::open(&config.dir)?))
 }
@@ -159,7 +159,7 @@ pub fn recover_disk(config: &Config, disk: Arc<dyn Disk>) -> Result<Saved, Backu
     recover_on(config, disk, new_cluster())
 }
 
-/// As [`recover`], on a disk of the caller's making and under a number of its own.
+/// As [`recover`], on the caller's disk and with the caller's cluster ID.
 pub(crate) fn recover_on(
     config: &Config,
     disk: Arc<dyn Disk>,

@@ -1,4 +1,4 @@
-//! What a log entry may say: transactions, and the answer to each.
+//! The contents of log entries: transactions, and their responses.
 
 pub(crate) mod codec;
 
@@ -14,12 +14,13 @@ use crate::state::{KeyRange, Revision, Snapshot};
 /// [`Compare::RangeUnchanged`] holds only if nothing at all has changed.
 pub type Procedure = fn(&Snapshot, Vec<Op>) -> Vec<Op>;
 
-/// All compares must hold when it is applied; then all ops happen at one revision. Otherwise nothing happens.
+/// An atomic transaction. If all compares hold when it is applied, all ops take effect at one revision; otherwise none
+/// does.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Txn {
     /// Conditions, checked in order against the state before the transaction.
     pub compares: Vec<Compare>,
-    /// Changes, each of another key.
+    /// Changes, each to a different key.
     pub ops: Vec<Op>,
 }
 
@@ -29,7 +30,7 @@ impl Txn {
         Self { compares: Vec::new(), ops }
     }
 
-    /// What it takes in the log: keys, values, and a few bytes for each.
+    /// Its size in the log: keys, values, and a few bytes of overhead for each.
     pub fn size_bytes(&self) -> usize {
         codec::encoded_len(self)
     }
@@ -44,11 +45,11 @@ pub enum Compare {
     Present(Bytes),
     /// The key exists and was last modified at this revision.
     Modified(Bytes, Revision),
-    /// No key of the range was written or deleted after this revision (guards decisions made over a list).
-    /// Walks the range. Does not hold for a revision more than 16,384 revisions old, unless nothing at all
-    /// changed since: deletions are not remembered for longer.
+    /// No key in the range was written or deleted after this revision (guards decisions based on a list). Scans the
+    /// range. Fails for a revision more than 16,384 revisions old, unless nothing at all has changed since: deletions
+    /// are not tracked for longer.
     RangeUnchanged(KeyRange, Revision),
-    /// The transaction was proposed in this Raft term: a deposed leader's late write does not land.
+    /// The transaction was proposed in this Raft term, so a deposed leader's late write is not applied.
     Term(u64),
 }
 
@@ -57,7 +58,7 @@ pub enum Compare {
 pub enum Op {
     /// Creates the key or replaces its value.
     Put(Bytes, Bytes),
-    /// Removes the key; nothing happens when there is none.
+    /// Removes the key; a no-op if it does not exist.
     Delete(Bytes),
 }
 
@@ -75,12 +76,12 @@ impl Op {
 pub struct TxnResponse {
     /// Revision of the state after this transaction (its own revision when it held and changed something).
     pub revision: Revision,
-    /// `None` when it held, else the position in `compares` of the first that did not.
+    /// `None` if it held, else the index in `compares` of the first failed compare.
     pub failed: Option<usize>,
 }
 
 impl TxnResponse {
-    /// Whether all compares held, so that the ops happened.
+    /// Whether all compares held, so that the ops were applied.
     pub fn held(&self) -> bool {
         self.failed.is_none()
     }

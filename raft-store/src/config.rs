@@ -9,28 +9,28 @@ use crate::membership::{ClusterId, Founding, MemberId};
 /// Options of one member.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Directory of this member; made when missing, locked while open.
+    /// This member's directory; created if missing, and locked while open.
     pub dir: PathBuf,
-    /// Who this member is.
+    /// This member's ID.
     pub member: MemberId,
-    /// The cluster a new directory belongs to; `None` draws a number. An old directory keeps its own.
+    /// The cluster ID for a new directory; `None` generates one. An existing directory keeps its own.
     pub cluster: Option<ClusterId>,
-    /// How a new directory begins.
+    /// How a new directory is initialized.
     pub founding: Founding,
-    /// How long history is kept for watches and paged lists (default five minutes) ...
+    /// How long history is retained for watches and paginated lists (default five minutes).
     pub history_window: Duration,
-    /// ... at most this many events of it ...
+    /// Maximum number of events in the history.
     pub history_events_max: usize,
-    /// ... and at most about this many bytes of memory.
+    /// Approximate maximum memory of the history, in bytes.
     pub history_bytes_max: usize,
-    /// Log bytes after which a snapshot is written and the log cut; a state larger than this waits for as many log
-    /// bytes as it has itself, so that snapshots never cost more than the log does.
+    /// Log bytes after which a snapshot is written and the log truncated. If the state is larger, its size is the
+    /// threshold, so that snapshots never cost more than the log does.
     pub snapshot_after_bytes: u64,
-    /// Length of one file of the log, at least twice `txn_bytes_max`.
+    /// Length of one log segment, at least twice `txn_bytes_max`.
     pub segment_bytes: u64,
-    /// Keys and values of one transaction, at most.
+    /// Maximum bytes of keys and values in one transaction.
     pub txn_bytes_max: usize,
-    /// What is said of values, to find their keys by ([`crate::Snapshot::range_of`]); nothing by default.
+    /// Extracts index terms from values, for [`crate::Snapshot::range_of`]; none by default.
     pub terms: IndexFn,
 }
 
@@ -42,15 +42,15 @@ impl Config {
             member: MemberId(1),
             cluster: None,
             founding: Founding::Alone,
-            // As etcd under Kubernetes compacts.
+            // Matches Kubernetes' compaction interval for etcd.
             history_window: Duration::from_secs(300),
             history_events_max: 200_000,
             // A burst of writes must not double the memory of a small control plane.
             history_bytes_max: 64 << 20,
             snapshot_after_bytes: 64 << 20,
-            // Few enough files at any log length, and filled with zeros in some ten milliseconds.
+            // Keeps the number of files low at any log length, and takes tens of milliseconds to zero-fill.
             segment_bytes: 32 << 20,
-            // A request body is at most 3 MiB; one transaction may carry its object and a little more.
+            // A request body is at most 3 MiB; one transaction may hold its object and a little more.
             txn_bytes_max: 8 << 20,
             terms: |_, _, _| {},
         }

@@ -1,9 +1,9 @@
-//! The few file operations that the store needs, behind traits, so that a simulation can own the disk.
+//! The file operations that the store needs, behind traits so that a simulation can replace the disk.
 //!
-//! What the store relies on, and what an implementation must give: a write is on stable media only after `sync` of
-//! its file; a created, renamed or removed name only after `sync_dir`; of writes that were not synced, each aligned
-//! [sector](DiskFile::sector_bytes) survives a crash whole or not at all, in any order. An error of `sync` is final: what was written
-//! since the last good one may or may not be there, now or later.
+//! The store relies on these guarantees: a write is durable only after `sync` of its file, and a created, renamed or
+//! removed name only after `sync_dir`. Of unsynced writes, each aligned [sector](DiskFile::sector_bytes) survives a
+//! crash completely or not at all, in any order. A `sync` error is final: data written since the last successful sync
+//! may or may not be present, now or later.
 
 mod local;
 #[cfg(test)]
@@ -19,10 +19,10 @@ pub(crate) use local::{LocalDisk, file_to_read};
 use crate::error::OpenError;
 pub use crate::error::disk::{Action, DiskError};
 
-/// What a crash leaves whole or untouched.
+/// The unit of atomic writes in a crash.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
-/// A large file is synced after every so many bytes.
+/// A large file is synced each time this many bytes have been written.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
 
 /// One directory with the files of one member, owned by this process alone.
@@ -31,15 +31,15 @@ pub trait Disk: Send + Sync {
     fn list(&self) -> Result<Vec<String>, DiskError>;
     /// Opens an existing file to read and write.
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError>;
-    /// Makes an empty file; an old one of the name is emptied.
+    /// Creates an empty file, truncating any existing one.
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError>;
-    /// Gives a file another name, atomically; a file that had it is gone.
+    /// Renames a file atomically, replacing any file at `to`.
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
     /// Removes a file.
     fn remove(&self, name: &str) -> Result<(), DiskError>;
     /// Makes names durable.
     fn sync_dir(&self) -> Result<(), DiskError>;
-    /// Where a file is, for people.
+    /// A file's path, for messages.
     fn path(&self, name: &str) -> PathBuf;
 }
 
@@ -47,13 +47,14 @@ pub trait Disk: Send + Sync {
 pub trait DiskFile: Send + Sync {
     /// Its length.
     fn size_bytes(&self) -> Result<u64, DiskError>;
-    /// Fills `into` from `offset`; returns how much there was, less than asked for only at the end of the file.
+    /// Fills `into` from `offset` and returns the bytes read, which are fewer than requested only at the end of the
+    /// file.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<usize, DiskError>;
     /// Writes all of `bytes` at `offset`; a gap before it reads as zeros.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
     /// Makes everything written before durable, with the file's length.
     fn sync(&self) -> Result<(), DiskError>;
-    /// The unit that a crash leaves whole or untouched; a multiple of eight.
+    /// The unit of atomic writes in a crash; a multiple of eight.
     fn sector_bytes(&self) -> usize {
         SECTOR_BYTES
     }

@@ -1,8 +1,8 @@
-//! The thread that owns the member: it takes what waits, lets the member act, and waits for the disk. The transport's tasks
-//! run on it too, between its rounds.
+//! The thread that owns the member: it drains the inbox, steps the member, and syncs the disk. The transport's tasks
+//! also run on it, between its rounds.
 //!
-//! While it waits for a sync, new transactions gather in the inbox; they share the next one. Work on whole files is done
-//! by a second thread.
+//! During a sync, new transactions accumulate in the inbox and share the next one. A second thread does the work on
+//! whole files.
 
 mod turns;
 
@@ -24,19 +24,19 @@ use crate::shared::{Input, Shared};
 use crate::transport::{self, Transport};
 use crate::worker::Job;
 
-/// How often the driver looks at the clock when nothing happens, to forget old history.
+/// How often an idle driver wakes up to expire old history.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// After a sync of at least this, the next batch is gathered for this part of it: below, the kernel's timers are too
-/// coarse for so short a sleep.
+/// After a sync that took at least this long, the driver waits `1 / GATHER_PART` of that time to collect the next
+/// batch. For faster syncs, the kernel's timers are too coarse.
 const SLOW_SYNC: Duration = Duration::from_micros(400);
 const GATHER_PART: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(5);
 
-/// So many inputs in one round are a crowd, which is expected to stay for so many rounds.
+/// `CROWD` inputs in one round indicate a burst, which is assumed to last `CROWD_ROUNDS` rounds.
 const CROWD: usize = 4;
 const CROWD_ROUNDS: u32 = 4;
-/// Jobs that wait; the member has few of a kind.
+/// Capacity of the job queue; the member has only a few jobs of each kind.
 const JOBS_MAX: usize = 16;
 
 /// Owner of a member; must be run for writes to commit. Dropping it closes the store.
@@ -48,17 +48,17 @@ pub struct Driver {
     shared: CloseOnDrop,
 }
 
-/// The thread ends also when nobody waits for its end.
+/// Stops the thread even if the future that waits for it is dropped.
 struct StopOnDrop(Arc<Shared>);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        // Refused when the thread has ended already.
+        // Fails if the thread has already ended.
         drop(self.0.inbox.push(Input::Shutdown));
     }
 }
 
-/// However the driver ends, nobody must wait for it any longer.
+/// Closes the store however the driver ends, so that no caller is left waiting.
 struct CloseOnDrop(Arc<Shared>);
 
 impl Drop for CloseOnDrop {
@@ -77,16 +77,16 @@ impl Driver {
         Self { member, disk, transport, beside: Vec::new(), shared: CloseOnDrop(shared) }
     }
 
-    /// Adds work that shares the driver's thread and ends with it: the transport's, which is quickest there. It has its
-    /// turns while the driver does not wait for the disk, and must neither block nor compute for long.
+    /// Adds a task that runs on the driver's thread and ends with it, such as the transport, which is fastest there. It
+    /// is polled while the driver is not waiting for the disk, and must neither block nor compute for long.
     #[must_use]
     pub fn beside(mut self, work: impl Future<Output = ()> + Send + 'static) -> Self {
         self.beside.push(Box::pin(work));
         self
     }
 
-    /// Runs until `shutdown`; finishes what was handed in before, then closes. A disk error ends it with the error
-    /// (writes then fail, reads go on).
+    /// Runs until `shutdown`, finishes the requests already submitted, then closes. A disk error ends it with that
+    /// error: writes then fail, and reads continue.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), DriverError> {
         let stop = StopOnDrop(self.shared.0.clone());
         let (ended, end) = oneshot::channel();
@@ -95,7 +95,7 @@ impl Driver {
         started.map_err(|source| DriverError::Thread { source })?;
         tokio::pin!(end);
         tokio::select! {
-            // Cancel-safe: a oneshot receiver keeps its place.
+            // Cancel-safe: a oneshot receiver does not lose its value.
             result = &mut end => return result.unwrap_or(Err(DriverError::Panicked)),
             // Cancel-safe: it only waits.
             () = shutdown.cancelled() => {}
@@ -104,7 +104,7 @@ impl Driver {
         end.await.unwrap_or(Err(DriverError::Panicked))
     }
 
-    /// Says the outcome once the work beside it has ended too: whoever begins again wants the addresses that it listened on.
+    /// Sends the result only after the co-located tasks have ended, so that a restart can bind the same addresses.
     fn live(mut self, ended: oneshot::Sender<Result<(), DriverError>>) {
         let turns = Turns::start(std::mem::take(&mut self.beside));
         let outcome = turns.map_err(|source| DriverError::Thread { source }).and_then(|turns| {
@@ -133,13 +133,13 @@ impl Driver {
         let mut inputs = Vec::new();
         let mut crowded_for = 0_u32;
         let mut ticked = Duration::ZERO;
-        // The first round is for what the member has to do by itself.
+        // The first round does the member's own startup work, without waiting for input.
         let mut wait = Duration::ZERO;
         while !self.member.is_stopping() || self.member.wants_more() {
             turns.until_filled(&shared.inbox, wait);
             if crowded_for > 0 && !self.member.needs_ticks() {
-                // The first writer of a crowd wakes this thread, which takes the processor from those who prepare the next
-                // writes, for a sync of very few. They go first. With other members, the round trip gathers as many.
+                // In a burst, the first writer wakes this thread, which would preempt the threads that prepare the next
+                // writes and sync a tiny batch. Let them run first. With peers, the round trip has the same effect.
                 std::thread::yield_now();
             }
             shared.inbox.take(&mut inputs);
@@ -160,7 +160,7 @@ impl Driver {
                 turns.give();
                 slowest = slowest.max(sync(&shared, &written)?);
                 unsynced = self.member.synced(&written)?;
-                // What more there is to say goes with what comes next, when that comes at once.
+                // If more input is waiting, the remaining messages are sent with those of the next round.
                 if unsynced.is_some() || shared.inbox.len() == 0 {
                     self.send();
                 }
@@ -175,9 +175,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Gives those who were just answered a moment to come back with their next write. Without it, many writers in step
-    /// fall into two halves, each waiting for the sync of the other. Not worth it when the disk is fast, and pointless for
-    /// one writer.
+    /// Briefly waits for the writers that were just acknowledged to submit their next write. Otherwise many concurrent
+    /// writers split into two groups, each waiting for the other's sync. Skipped for a fast disk or a single writer.
     fn gather(&mut self, answered: u64, sync: Duration, turns: &Turns) {
         if answered > 1 && sync >= SLOW_SYNC {
             self.send();
@@ -198,7 +197,7 @@ impl Driver {
         if self.member.wants_more() {
             return Duration::ZERO;
         }
-        // Never sooner than a whole tick after the last one: what others promise for so many ticks relies on it.
+        // Never tick sooner than a full tick after the last one: promises that are counted in ticks rely on it.
         let next = if self.member.needs_ticks() { ticked + TICK } else { now + IDLE };
         let wake = self.member.wake_at().map_or(next, |at| next.min(at));
         wake.saturating_sub(now)
@@ -216,7 +215,7 @@ fn sync(shared: &Shared, written: &Unsynced) -> Result<Duration, DriverError> {
     Ok(took)
 }
 
-/// The second thread.
+/// The thread that works on whole files.
 struct Worker {
     jobs: SyncSender<Job>,
     thread: JoinHandle<()>,
@@ -235,7 +234,7 @@ impl Worker {
         self.jobs.send(job).map_err(|_| DriverError::Panicked)
     }
 
-    /// Waits for the job at hand.
+    /// Waits for the current job to finish.
     fn stop(self) {
         drop(self.jobs);
         drop(self.thread.join());
@@ -244,7 +243,7 @@ impl Worker {
 
 fn work(queue: &Receiver<Job>, shared: &Shared, disk: &dyn Disk) {
     for job in queue {
-        // Refused when the store is closed; then nobody needs the outcome.
+        // Fails if the store is closed, in which case the result is not needed.
         drop(shared.inbox.push(Input::Done(job.run(disk))));
     }
 }

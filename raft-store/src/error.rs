@@ -1,4 +1,4 @@
-//! What can go wrong, by what the caller can do about it.
+//! Error types, grouped by how the caller can handle them.
 
 pub(crate) mod disk;
 
@@ -19,15 +19,15 @@ pub enum OpenError {
         /// The directory.
         dir: PathBuf,
     },
-    /// A file is not as it was written: bytes were changed or lost after they had been on the disk. Nothing was started
-    /// and nothing removed; put the file back, or the whole directory from a backup.
+    /// A file is corrupt: bytes were changed or lost after they were durable. Nothing was started or removed; restore
+    /// the file, or the whole directory from a backup.
     #[error("{} is damaged at offset {offset}: {reason}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where in it the first damage was found, in bytes.
+        /// Byte offset of the first damage.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of damage.
         reason: &'static str,
     },
     /// A file was written by a later release.
@@ -37,7 +37,7 @@ pub enum OpenError {
         path: PathBuf,
         /// Its format.
         found: u32,
-        /// The greatest known format.
+        /// The newest supported format.
         supported: u32,
     },
     /// The directory belongs to another member.
@@ -45,21 +45,21 @@ pub enum OpenError {
     OtherMember {
         /// The directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The member that owns the directory.
         found: MemberId,
-        /// Who asked.
+        /// The configured member.
         wanted: MemberId,
     },
-    /// A member that joins must know what it joins.
+    /// A joining member has no cluster ID.
     #[error("a joining member needs a cluster ID")]
     NoCluster,
-    /// The Raft library refused what it was given.
+    /// The Raft library rejected the configuration.
     #[error("the raft library rejected the configuration")]
     Raft {
-        /// What it says.
+        /// The library's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The operating system refused something.
+    /// A file operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
@@ -73,7 +73,7 @@ pub enum BackupError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The directory has no store, or one of a member that never got any data.
+    /// The directory has no store, or its member never received any data.
     #[error("there is nothing to recover in the directory {}", dir.display())]
     Nothing {
         /// The directory.
@@ -85,10 +85,10 @@ pub enum BackupError {
     /// The state could not be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Values in memory are not as they were written.
+    /// The in-memory state is corrupt.
     #[error("the in-memory state does not match its hash: this machine's memory may be faulty")]
     Unsound,
-    /// What was to take the snapshot did not.
+    /// Writing to the destination failed.
     #[error("cannot write the snapshot")]
     Write(#[source] std::io::Error),
 }
@@ -102,7 +102,7 @@ impl From<DiskError> for BackupError {
 /// Why a transaction was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// It is too large; it did not happen.
+    /// The transaction is too large; it was not applied.
     #[error("the transaction has {bytes} bytes, more than the limit of {max}")]
     TooLarge {
         /// Its size.
@@ -110,64 +110,65 @@ pub enum ProposeError {
         /// The limit.
         max: usize,
     },
-    /// Two of its ops change one key; it did not happen.
+    /// Two of its ops change the same key; it was not applied.
     #[error("the transaction changes the key {} twice", String::from_utf8_lossy(key))]
     DuplicateKey {
         /// The key.
         key: Bytes,
     },
-    /// The disk has no room for the log; it did not happen. Writes resume by themselves when there is space.
+    /// The disk has no space for the log; the transaction was not applied. Writes resume automatically once there is
+    /// space.
     #[error("the disk of {} is full: writes are refused until there is space; reads continue", dir.display())]
     DiskFull {
         /// The directory of the store.
         dir: PathBuf,
     },
-    /// The disk of the leader, which is another member, has no room for the log; it did not happen.
+    /// The leader, which is another member, has no disk space for the log; the transaction was not applied.
     #[error(
         "the leader's disk is full: writes are refused until a member with space becomes leader; reads continue"
     )]
     LeaderDiskFull,
-    /// No leader was found in time; it did not happen.
+    /// No leader was found in time; the transaction was not applied.
     #[error("there is no leader: a majority of the members cannot be reached")]
     NoLeader,
-    /// The store is closed; it did not happen.
+    /// The store is closed; the transaction was not applied.
     #[error("the store is closed")]
     Closed,
-    /// The store was closed, or the leader was lost for too long, while the write was under way.
+    /// The store was closed, or had no leader for too long, while the write was in flight.
     #[error("the write was not acknowledged: it may or may not have happened")]
     Unknown,
 }
 
-/// Why the members were not changed.
+/// Why a membership change failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// There is no such member.
     #[error("there is no member {member}")]
     NotAMember {
-        /// Who was meant.
+        /// The target member.
         member: MemberId,
     },
-    /// It is a voter already, and voters are not made learners.
+    /// The member is already a voter, and voters cannot be demoted to learners.
     #[error("member {member} is already a voter")]
     IsAVoter {
-        /// Who was meant.
+        /// The target member.
         member: MemberId,
     },
-    /// The only voter cannot go.
+    /// The only voter cannot be removed.
     #[error("member {member} is the only voter: promote another one first")]
     LastVoter {
-        /// Who was meant.
+        /// The target member.
         member: MemberId,
     },
-    /// A learner that votes before it has caught up would hold up every write.
+    /// The learner has not caught up; as a voter it would delay every write.
     #[error("member {member} is {entries} entries behind: wait until it has caught up")]
     Behind {
-        /// Who was meant.
+        /// The target member.
         member: MemberId,
-        /// What it lacks.
+        /// Number of entries that it lacks.
         entries: u64,
     },
-    /// After the change, those who answer would be no majority.
+    /// After the change, the reachable voters would not be a majority.
     #[error("the change would leave no reachable majority of voters")]
     QuorumAtRisk,
     /// No leader was found in time, or it was busy with another change; nothing changed.
@@ -181,25 +182,25 @@ pub enum MembershipError {
     Unknown,
 }
 
-/// Why leadership was not handed over.
+/// Why a leadership transfer failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// It has no vote, or is no member.
+    /// The target is a learner or not a member.
     #[error("member {member} is not a voter")]
     NotAVoter {
-        /// Who was meant.
+        /// The target member.
         member: MemberId,
     },
-    /// There is nobody else.
+    /// No other voter is reachable.
     #[error("no other voter is reachable")]
     NoOtherVoter,
-    /// There is no leader that could hand over.
+    /// There is no leader.
     #[error("there is no leader")]
     NoLeader,
-    /// It did not take over in time: it is too far behind, or cannot be reached.
+    /// The target did not take over in time: it is too far behind, or unreachable.
     #[error("member {to} did not take over in time")]
     TimedOut {
-        /// Who was to lead.
+        /// The target member.
         to: MemberId,
     },
     /// The store is closed.
@@ -207,23 +208,23 @@ pub enum TransferError {
     Closed,
 }
 
-/// Why a read was not answered.
+/// Why a read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The history of that time is gone.
+    /// The revision has been compacted.
     #[error("revision {revision} is compacted; the oldest available is {oldest}")]
     Compacted {
-        /// What was asked for.
+        /// The requested revision.
         revision: Revision,
-        /// The oldest revision of which there is a state.
+        /// The oldest available revision.
         oldest: Revision,
     },
-    /// The revision is not reached yet.
+    /// The revision has not been reached yet.
     #[error("revision {revision} is in the future; the latest is {latest}")]
     Future {
-        /// What was asked for.
+        /// The requested revision.
         revision: Revision,
-        /// What this member has applied.
+        /// The latest revision that this member has applied.
         latest: Revision,
     },
     /// There is no leader that could confirm the read.
@@ -234,14 +235,14 @@ pub enum ReadError {
     Closed,
 }
 
-/// Why a driver ended. Reads of what was applied before go on; writes are refused.
+/// Why a driver ended. Applied state remains readable; writes are rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
-    /// The disk failed. What was not acknowledged may or may not be on it; the store must be opened anew, which reads it
-    /// all again.
+    /// The disk failed. Unacknowledged writes may or may not be on it; the store must be reopened, which reads
+    /// everything again.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A committed entry is not something that this release can apply.
+    /// This release cannot apply a committed entry.
     #[error("entry {index} of the log cannot be applied by this release")]
     UnknownEntry {
         /// Its Raft index.
@@ -250,36 +251,38 @@ pub enum DriverError {
     /// The other members removed this one.
     #[error("member {member} was removed from the cluster; its data directory can no longer be used")]
     Removed {
-        /// Which one: this one.
+        /// This member's ID.
         member: MemberId,
     },
-    /// The state differs from that of most members: it must not be served, and has to be fetched again from them.
+    /// The state differs from the majority's: it must not be served, and has to be fetched again from the other
+    /// members.
     #[error("the state in {} differs from the majority's after entry {index}: it must be refetched from the other members", dir.display())]
     Diverged {
         /// The directory.
         dir: PathBuf,
-        /// The Raft index after which it was found.
+        /// The Raft index after which the difference was detected.
         index: u64,
     },
-    /// The log ends before what this member has acknowledged: its directory was put back from an older copy, or its disk lies.
+    /// The log lacks entries that this member acknowledged: its directory was restored from an older copy, or its disk
+    /// lost synced writes.
     #[error("the log in {} lacks entries that this member acknowledged: its data must be refetched from the other members", dir.display())]
     Forgot {
         /// The directory.
         dir: PathBuf,
     },
-    /// Bytes changed in memory. What is on the disk is as it was: opening the directory again reads it back.
+    /// The in-memory state is corrupt. The disk is unaffected, so reopening the directory recovers the state.
     #[error("the in-memory state does not match its hash: this machine's memory may be faulty")]
     Unsound,
-    /// The Raft library refused what it never should.
+    /// The Raft library returned an unexpected error.
     #[error("the raft library failed")]
     Raft {
-        /// What it says.
+        /// The library's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The driver's thread could not be started.
     #[error("cannot start the store's thread")]
     Thread {
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
     /// The driver's thread ended in a panic: an invariant is broken.

@@ -24,7 +24,7 @@ pub struct Event {
     pub revision: Revision,
     /// The new entry; `None` when the key was deleted.
     pub entry: Option<Arc<Entry>>,
-    /// What the key held before; `None` when it was created.
+    /// The previous entry; `None` when the key was created.
     pub previous: Option<Arc<Entry>>,
 }
 
@@ -41,15 +41,15 @@ pub enum WatchEnd {
     /// The history after `from` is gone: read the state again and watch from its revision.
     #[error("revision {from} is compacted; the oldest available is {oldest}")]
     Compacted {
-        /// The revision asked for.
+        /// The requested revision.
         from: Revision,
         /// The oldest revision from which a watch can begin.
         oldest: Revision,
     },
-    /// Changes were forgotten before this watcher took them: read again, as after `Compacted`.
+    /// Changes were evicted before this watcher read them: read the state again, as after `Compacted`.
     #[error("the watcher was too slow and was disconnected after revision {after}")]
     TooSlow {
-        /// The last revision of which everything was handed out.
+        /// The last revision that was fully delivered.
         after: Revision,
     },
     /// The store was closed.

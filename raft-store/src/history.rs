@@ -1,12 +1,12 @@
-//! The committed changes of the last minutes, shared by all watchers, and the way back to a past state.
+//! Recently committed changes, shared by all watchers and used to reconstruct past states.
 //!
-//! There is one ring of commits, one per revision without gaps, bounded by age, by events and by bytes. A watcher
-//! is a [`Cursor`] into it and owns no queue. Watchers of the same range share a *topic* ([`topics`]): it lists the
-//! revisions that touched the range, so a write wakes the watchers of ranges that hold its key and no others, and
-//! a watcher that slept through a million foreign changes does not walk them.
+//! There is one ring of commits, one per revision without gaps, bounded by age, by events and by bytes. A watcher is a
+//! [`Cursor`] into it and owns no queue. Watchers of the same range share a *topic* ([`topics`]), which lists the
+//! revisions that touched the range. So a write wakes only the watchers whose range contains its key, and an idle
+//! watcher does not scan unrelated changes.
 //!
-//! Invariants: `commits[i]` is revision `floor + 1 + i`; `base` is the state at `latest()`; both only grow. A
-//! watcher gets every event of its range after its position, or an end that says it will not.
+//! Invariants: `commits[i]` is revision `floor + 1 + i`; `base` is the state at `latest()`; both only grow. A watcher
+//! receives every event in its range after its position, or ends with an error.
 
 mod topics;
 
@@ -23,20 +23,20 @@ use crate::mutant::{self, Mutant};
 use crate::state::{KeyRange, Revision, Snapshot};
 use topics::{TopicId, Topics, Touched};
 
-/// Events handed out at once, about: bounds the time that one reader holds the lock.
+/// Approximate maximum events per batch: bounds the time that one reader holds the lock.
 const BATCH_EVENTS: usize = 256;
-/// And their bytes: bounds what a reader holds on to, and what it makes of them at once.
+/// Approximate maximum bytes per batch: bounds the memory that a reader retains and processes at once.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Commits, and their events, looked at per turn by a watcher that begins in the past and by a way back to a past
-/// state, for the same reason.
+/// Maximum commits and events scanned per lock acquisition, by a watcher that starts in the past or when reconstructing
+/// a past state.
 const SCAN_COMMITS: usize = 4_096;
 const SCAN_EVENTS: usize = 16_384;
 
-/// Past states kept for the next page of the same list.
+/// Number of past states cached for the next page of a list.
 const PAST_STATES: usize = 8;
 
-/// How much history is kept: the least of the three counts.
+/// History retention limits; the first one reached applies.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) window: Duration,
@@ -52,7 +52,7 @@ pub(crate) struct Commit {
 }
 
 impl Commit {
-    /// What a transaction changed, if anything.
+    /// The commit for an applied transaction, if it changed anything.
     pub(crate) fn of(applied: Applied) -> Option<Self> {
         let Applied { response, events } = applied;
         (!events.is_empty()).then_some(Self { revision: response.revision, events })
@@ -63,8 +63,8 @@ pub(crate) struct History {
     inner: Mutex<Inner>,
 }
 
-/// Watchers to be woken, and what the history has forgotten: it is freed with this, outside the lock, because these
-/// may be the last owners of many values.
+/// The watchers to wake, and the evicted history. The latter is freed with this, outside the lock, because it may hold
+/// the last references to many values.
 #[must_use]
 pub(crate) struct Wake {
     touched: Vec<Arc<Notify>>,
@@ -77,13 +77,13 @@ impl Wake {
     }
 }
 
-/// A watcher's place: everything up to `position` was handed out.
+/// A watcher's position: everything up to `position` has been delivered.
 pub(crate) struct Cursor {
     topic: TopicId,
     range: KeyRange,
     term: Option<u64>,
     position: Revision,
-    /// The greatest progress told so far: when the topic forgets, less can be known than before.
+    /// The highest progress reported so far. Keeps it monotonic when the topic drops revisions.
     told: AtomicU64,
     changed: Arc<Notify>,
 }
@@ -95,12 +95,12 @@ impl Cursor {
     }
 }
 
-/// What a watcher finds at its place.
+/// The result of reading at a cursor.
 pub(crate) enum Read {
     Batch(Vec<Arc<Event>>),
     /// Nothing yet; wait for a change.
     Nothing,
-    /// Nothing in the part looked at; there is more.
+    /// Nothing in the scanned part, but more remains to be scanned.
     Again,
     End(WatchEnd),
 }
@@ -131,7 +131,7 @@ struct Inner {
     base: Snapshot,
     past: VecDeque<Snapshot>,
     closed: bool,
-    /// The revision at which a state took the place of the changes before it.
+    /// The revision at which the history last restarted from a snapshot.
     jumped_to: Revision,
 }
 
@@ -159,8 +159,8 @@ impl History {
         Self { inner: Mutex::new(inner) }
     }
 
-    /// Adds the commits that lead to the state `base`; the watchers they concern are woken by what it returns. `now` is
-    /// the time since some fixed moment.
+    /// Adds the commits that lead to the state `base`. The returned value wakes the affected watchers. `now` is the
+    /// time since a fixed instant.
     pub(crate) fn publish(&self, commits: Vec<Commit>, base: Snapshot, now: Duration) -> Wake {
         let mut inner = self.lock();
         let mut touched = Touched::after(inner.latest());
@@ -174,8 +174,8 @@ impl History {
         Wake { touched: touched.topics, _forgotten: (old_base, forgotten) }
     }
 
-    /// The history begins anew at the state `base`: of what led to it, nothing is known here. Nothing is forgotten when
-    /// nothing lies between.
+    /// Restarts the history at the state `base`, whose preceding changes are unknown. Discards nothing if `base` is not
+    /// ahead of the history.
     pub(crate) fn jump(&self, base: Snapshot) -> Wake {
         let mut inner = self.lock();
         let (mut touched, mut forgotten) = (Vec::new(), Vec::new());
@@ -191,13 +191,13 @@ impl History {
         Wake { touched, _forgotten: (old_base, forgotten) }
     }
 
-    /// Forgets what is older than the window; `publish` does it too, this is for quiet times.
+    /// Evicts commits older than the window while the store is idle; `publish` also does this.
     pub(crate) fn expire(&self, now: Duration) {
         let forgotten = self.lock().trim(now);
         drop(forgotten);
     }
 
-    /// No more changes will come: watchers end when they have taken what there is.
+    /// Closes the history: watchers end once they have read the remaining events.
     pub(crate) fn close(&self) {
         let mut inner = self.lock();
         inner.closed = true;
@@ -244,8 +244,8 @@ impl History {
         Revision(cursor.told.fetch_max(known.0, Ordering::Relaxed).max(known.0))
     }
 
-    /// The state at `revision`: walks back from the nearest later state that is at hand, and keeps what it finds for
-    /// the next page.
+    /// The state at `revision`: undoes changes from the nearest later cached state, and caches the result for the next
+    /// page.
     pub(crate) fn snapshot_at(&self, revision: Revision) -> Result<Snapshot, NoState> {
         let mut state = self.lock().nearest(revision)?;
         while state.revision > revision {
@@ -294,7 +294,7 @@ impl Inner {
         self.commits.push_back(Kept { at: now, bytes, events: commit.events.into() });
     }
 
-    /// Takes out what exceeds the limits, except the newest commit: a watcher must have a chance to see it.
+    /// Evicts commits beyond the limits, except the newest: a watcher must have a chance to see it.
     fn trim(&mut self, now: Duration) -> Vec<Kept> {
         let mut forgotten = Vec::new();
         while self.commits.len() > 1 {
@@ -347,7 +347,7 @@ impl Inner {
                 return Read::End(self.lost(cursor.position));
             }
             match self.events_of(revision) {
-                // It is why the revision is listed.
+                // The revision is listed, so its only event is in the range.
                 [only] => found.push(only),
                 events => found.collect(events, &cursor.range),
             }
@@ -360,7 +360,7 @@ impl Inner {
         }
     }
 
-    /// Why a watcher at this place gets no more.
+    /// Why a watcher at this position cannot continue.
     fn lost(&self, position: Revision) -> WatchEnd {
         if position < self.jumped_to {
             return WatchEnd::Compacted { from: position, oldest: self.floor };
@@ -368,7 +368,7 @@ impl Inner {
         WatchEnd::TooSlow { after: position }
     }
 
-    /// Walks the part of the history that the topic does not list, from the cursor on.
+    /// Scans the part of the history that the topic does not list, starting at the cursor.
     fn scan(&self, cursor: &mut Cursor, found: &mut Found) {
         let end = self.topics.complete_from(cursor.topic);
         let mut looked_at = 0;
@@ -394,7 +394,7 @@ impl Inner {
         pending.map_or(self.latest(), |revision| Revision(revision.0 - 1))
     }
 
-    /// The earliest state at hand that is not before `revision`.
+    /// The earliest cached state at or after `revision`.
     fn nearest(&self, revision: Revision) -> Result<Snapshot, NoState> {
         if revision > self.latest() {
             return Err(NoState::Future { latest: self.latest() });
@@ -431,7 +431,7 @@ impl Inner {
     }
 }
 
-/// A batch in the making.
+/// A batch being collected.
 #[derive(Default)]
 struct Found {
     events: Vec<Arc<Event>>,
@@ -453,7 +453,7 @@ impl Found {
     }
 }
 
-/// Memory that an event may hold on to: both values count, though they are often shared.
+/// Memory that an event may retain: both values count, though they are often shared.
 fn weight(event: &Event) -> usize {
     const FIXED_BYTES: usize = 256;
     let entries = [&event.entry, &event.previous];

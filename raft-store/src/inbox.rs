@@ -1,6 +1,6 @@
-//! The driver's queue: whatever waits is taken at once, which is what makes group commit.
+//! The driver's queue. The driver takes all queued items at once, which provides group commit.
 //!
-//! Its length is bounded by the callers: each holds a permit of the store's budget for what it put in.
+//! The callers bound its length: each holds a permit from the store's budget for its item.
 
 use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,7 +18,7 @@ struct State<T> {
     closed: bool,
 }
 
-/// The consumer is gone; the item comes back.
+/// The consumer is gone; the item is returned.
 #[derive(Debug)]
 pub(crate) struct Closed<T>(pub(crate) T);
 
@@ -41,19 +41,19 @@ impl<T> Inbox<T> {
         Ok(())
     }
 
-    /// How much waits.
+    /// Number of queued items.
     pub(crate) fn len(&self) -> usize {
         self.lock().items.len()
     }
 
-    /// Moves everything that waits into `into` (which must be empty).
+    /// Moves all queued items into `into`, which must be empty.
     pub(crate) fn take(&self, into: &mut Vec<T>) {
         let mut state = self.lock();
         state.consumer = None;
         std::mem::swap(&mut state.items, into);
     }
 
-    /// Returns when something waits.
+    /// Waits until the queue is not empty.
     pub(crate) async fn filled(&self) {
         poll_fn(|context| {
             let mut state = self.lock();
@@ -66,7 +66,7 @@ impl<T> Inbox<T> {
         .await;
     }
 
-    /// Refuses items from now on; returns what still waited.
+    /// Rejects further items, and returns those still queued.
     pub(crate) fn close(&self) -> Vec<T> {
         let mut state = self.lock();
         state.closed = true;

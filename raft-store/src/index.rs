@@ -1,8 +1,8 @@
-//! A second way into the state: the keys of whose values a term is said, for whoever looks for few among many.
+//! A secondary index from terms to keys, for selecting a few values among many.
 //!
-//! What is said of a value is a pure function that the store is opened with. So the index is no part of what is
-//! replicated or written to disk: each member makes its own, and it always is that of the state it stands beside. Terms
-//! are numbers: two things may share one by accident, so whoever asks looks once more at what is found.
+//! A pure function, given when the store is opened, computes each value's terms. The index is neither replicated nor
+//! written to disk: each member builds its own, and it always matches the state that it belongs to. Terms are numbers
+//! and may collide, so callers must check the results again.
 
 use std::fmt;
 use std::ops::Bound;
@@ -12,10 +12,10 @@ use imbl::OrdSet;
 
 use crate::keyspace::{KeyRange, Map};
 
-/// Says the terms of a value: `(key, value, say)`. Must depend on its arguments alone.
+/// Emits the terms of a value: `(key, value, emit)`. Must depend only on its arguments.
 pub type IndexFn = fn(&[u8], &[u8], &mut dyn FnMut(u64));
 
-/// The keys by term. Cloning costs a pointer.
+/// The keys by term. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Index {
     terms: IndexFn,
@@ -29,30 +29,30 @@ impl fmt::Debug for Index {
 }
 
 impl Index {
-    /// That of an empty state.
+    /// The index of an empty state.
     pub(crate) fn new(terms: IndexFn) -> Self {
         Self { terms, keys: OrdSet::new() }
     }
 
-    /// That of a whole state.
+    /// Builds the index of a whole state.
     pub(crate) fn of(terms: IndexFn, map: &Map) -> Self {
         let mut index = Self::new(terms);
         map.iter().for_each(|(key, entry)| index.change(key, None, Some(&entry.value)));
         index
     }
 
-    /// Whether it is that of this state.
+    /// Whether the index matches this state.
     #[cfg(test)]
     pub(crate) fn is_of(&self, map: &Map) -> bool {
         Self::of(self.terms, map).keys == self.keys
     }
 
-    /// What it goes by.
+    /// The function that computes terms.
     pub(crate) fn terms(&self) -> IndexFn {
         self.terms
     }
 
-    /// A value took another's place; `None` where there is none.
+    /// Updates the index for a changed value; `None` means that the key is absent.
     pub(crate) fn change(&mut self, key: &Bytes, old: Option<&[u8]>, new: Option<&[u8]>) {
         let (old, new) = (self.terms_of(key, old), self.terms_of(key, new));
         for term in old.iter().filter(|term| new.binary_search(term).is_err()) {
@@ -72,7 +72,7 @@ impl Index {
         terms
     }
 
-    /// The keys of the range of whose values `term` is said, in order.
+    /// The keys in the range whose values have `term`, in order.
     pub(crate) fn range<'a>(
         &'a self,
         term: u64,

@@ -9,8 +9,9 @@ use bytes::{Bytes, BytesMut};
 /// The persistent map under every snapshot.
 pub(crate) type Map = imbl::OrdMap<Bytes, Arc<Entry>>;
 
-/// The store's counter: one per committed transaction that changed something. Starts at 1 (an empty store)
-/// and never goes back, also over restarts. Its API form is `resourceVersion`; a Raft index is something else.
+/// The store's revision counter, incremented by each committed transaction that changes something. Starts at 1 (an
+/// empty store) and never decreases, even across restarts. The API exposes it as `resourceVersion`. It is not a Raft
+/// index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Revision(pub u64);
 

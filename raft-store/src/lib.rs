@@ -1,8 +1,8 @@
 //! Isopod's replicated, revisioned key-value store.
 //!
-//! Keys and values are bytes; this crate knows nothing of Kubernetes. Every committed transaction that changes
+//! Keys and values are bytes; this crate is independent of Kubernetes. Every committed transaction that changes
 //! something gets the next [`Revision`]. State lives in memory in a persistent ordered map, so a [`Snapshot`]
-//! costs a pointer; durability is a Raft log on disk with one `fdatasync` per batch.
+//! is a cheap clone; durability is a Raft log on disk with one `fdatasync` per batch.
 //!
 //! Callers hold a [`Store`]; the [`Driver`] it was opened with must be running for writes to commit.
 //!
@@ -34,25 +34,25 @@
 //! # }
 //! ```
 //!
-//! How a write goes: [`Store::propose`] puts the transaction into the inbox; the driver's thread takes all that wait,
-//! puts them into one Raft entry, writes it to the log and syncs; when a quorum has it, the state machine applies
-//! it, the new state becomes visible, the answers go out and the watchers of those keys are woken. On a member that does
-//! not lead, the member forwards it, and answers when it has applied it itself.
+//! The write path: [`Store::propose`] puts the transaction into the inbox. The driver's thread batches all queued
+//! transactions into one Raft entry, writes it to the log and syncs. Once a quorum has it, the state machine applies it,
+//! the new state becomes visible, the responses are sent and the watchers of those keys are woken. A follower forwards the
+//! transaction to the leader, and responds once it has applied it locally.
 //!
-//! | module | what |
+//! | module | purpose |
 //! |---|---|
-//! | `store`, `watch`, `command`, `state` | what users see |
+//! | `store`, `watch`, `command`, `state` | the public API |
 //! | `machine` | `apply`: pure, deterministic |
-//! | `index` | keys by what is said of their values |
+//! | `index` | secondary index from terms to keys |
 //! | `history` | the shared recent changes behind watches and past states |
-//! | `member` | Raft without threads or clock: what came in → what to sync, apply, send |
+//! | `member` | Raft without threads or clock: inputs → data to sync, apply and send |
 //! | `driver`, `worker`, `inbox` | the threads around it |
 //! | `log`, `snapshot_file`, `open` | files: format, recovery |
-//! | `backup` | saving, restoring, and going on alone when the quorum is lost |
+//! | `backup` | saving, restoring, and recovery after the quorum is lost |
 //! | `disk` | the file operations, behind a trait |
-//! | `transport` | messages between members: who carries them, and their bytes |
-//! | `membership` | who takes part, and the steps by which that changes |
-//! | `state_hash` | the number by which members compare their states |
+//! | `transport` | messages between members: the transport trait and the wire format |
+//! | `membership` | voters, learners and membership changes |
+//! | `state_hash` | the hash by which members compare their states |
 
 mod backup;
 pub mod command;

@@ -1,7 +1,7 @@
 //! The Raft log on disk: append-only segments of checksummed frames, one sync per batch.
 //!
-//! Invariants: `base.index + slots.len()` is the index of the last entry; the last segment takes the writes and
-//! is the only one whose end may be unsynced; `durable <= written` frames, and nothing is acknowledged that is not
+//! Invariants: `base.index + slots.len()` is the index of the last entry; the last segment receives the writes and is
+//! the only one whose end may be unsynced; `durable <= written` frames, and nothing is acknowledged that is not
 //! `durable`; segments are removed from the front only, and only when a snapshot covers them.
 
 mod cache;
@@ -30,20 +30,19 @@ pub(crate) use recovery::recover;
 /// would save nothing, and this one is read back whole for a single entry of it.
 const FRAME_BYTES: usize = 4 << 20;
 
-/// What a frame can have beside entries: header, base, hard state, trailer, padding.
+/// Maximum bytes of a frame other than entries: header, base, hard state, trailer, padding.
 const FRAME_OVERHEAD_BYTES: usize = 96;
 
-/// Length of the very first segment, so that a new store opens at once.
+/// Length of the first segment; small, so that a new store opens quickly.
 const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
 
-/// The file that the next segment is made in ahead of its use, and the one it is made in when that comes too late.
+/// The files for the next segment: one preallocated in the background, and one created on demand if that is not ready.
 pub(crate) const SPARE_FILE: &str = "log-spare.tmp";
 const LATE_FILE: &str = "log-late.tmp";
 
-/// Names of files that are of no use after a crash.
+/// Temporary files that are useless after a crash.
 pub(crate) const UNFINISHED_FILES: [&str; 2] = [SPARE_FILE, LATE_FILE];
 
-/// How the log is kept.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Options {
     pub(crate) member: MemberId,
@@ -55,9 +54,9 @@ pub(crate) struct Log {
     disk: Arc<dyn Disk>,
     options: Options,
     segments: VecDeque<Segment>,
-    /// Where the next frame goes in the last segment.
+    /// Offset of the next frame in the last segment.
     offset: u64,
-    /// Number of the last frame written, and of the last known to be on the disk.
+    /// Sequence numbers of the last frame written and of the last durable one.
     written: u64,
     durable: u64,
     /// The entry before the first.
@@ -68,9 +67,9 @@ pub(crate) struct Log {
     /// The hard state as it was last written; a new commit index alone waits for the next frame.
     written_hard_state: HardState,
     conf_state: ConfState,
-    /// What there is to send to a member that lacks what the log has no longer.
+    /// The snapshot to send to a member that needs entries that the log has discarded.
     newest_snapshot: Option<Meta>,
-    /// A newer one is needed.
+    /// Set when a newer snapshot is needed.
     snapshot_wanted: AtomicBool,
     spare: Option<Spare>,
     bytes_written: u64,
@@ -78,32 +77,32 @@ pub(crate) struct Log {
     buffer: Vec<u8>,
 }
 
-/// The file of the next segment, full of zeros, under the name that it has until then.
+/// The zero-filled file for the next segment, under its temporary name.
 struct Spare {
     name: &'static str,
     file: Arc<dyn DiskFile>,
     size_bytes: u64,
 }
 
-/// Where an entry is.
+/// The location of an entry.
 #[derive(Debug, Clone, Copy)]
 struct Slot {
     term: u64,
     /// `first_sequence` of its segment.
     segment: u64,
-    /// Of its frame.
+    /// Offset of its frame.
     offset: u32,
     length: u32,
 }
 
-/// What has to be synced before the frames up to `sequence` count as written. May be carried out on another thread.
+/// The sync that makes the frames up to `sequence` durable. May run on another thread.
 pub(crate) struct Unsynced {
     pub(crate) sequence: u64,
     file: Arc<dyn DiskFile>,
 }
 
 impl Unsynced {
-    /// Blocks until the disk has it. An error is final: the store must stop.
+    /// Blocks until the data is durable. An error is final: the store must stop.
     pub(crate) fn sync(&self) -> Result<(), DiskError> {
         self.file
             .sync()
@@ -161,13 +160,13 @@ impl Log {
         Position { index, term: self.slots.back().map_or(self.base.term, |slot| slot.term) }
     }
 
-    /// The last entry of those up to `index`.
+    /// The position of the last entry at or before `index`.
     fn position_of(&self, index: u64) -> Position {
         let Some(at) = index.checked_sub(self.base.index + 1) else { return self.base };
         self.slots.get(at as usize).map_or(self.last(), |slot| Position { index, term: slot.term })
     }
 
-    /// Whether this entry is in the log, or the one that it begins after.
+    /// Whether this entry is in the log, or is the log's base.
     fn holds(&self, position: Position) -> bool {
         self.position_of(position.index) == position
     }
@@ -181,7 +180,7 @@ impl Log {
         Sizes { segments: self.segments.len(), bytes: full.sum::<u64>() + self.offset }
     }
 
-    /// What was applied when the log was read back is committed, and these were the members then.
+    /// Marks the entries applied during recovery as committed, and sets the configuration at that index.
     pub(crate) fn commit_to(&mut self, index: u64, conf_state: ConfState) {
         self.hard_state.commit = self.hard_state.commit.max(index);
         self.conf_state = conf_state;
@@ -191,13 +190,13 @@ impl Log {
         &self.disk
     }
 
-    /// There is a snapshot file of this.
+    /// Records that a snapshot file with this metadata exists.
     pub(crate) fn set_newest_snapshot(&mut self, meta: Meta) {
         *self.snapshot_wanted.get_mut() = false;
         self.newest_snapshot = Some(meta);
     }
 
-    /// The file of the newest snapshot is of no use: there is nothing to send until there is another one.
+    /// Marks the newest snapshot file as unusable: none can be sent until a new one is written.
     pub(crate) fn withdraw_snapshot(&mut self) {
         *self.snapshot_wanted.get_mut() = true;
         self.newest_snapshot = None;
@@ -207,12 +206,12 @@ impl Log {
         self.newest_snapshot.is_some()
     }
 
-    /// Whether a member lacks what neither the log nor the newest snapshot can give it.
+    /// Whether a member needs entries that neither the log nor the newest snapshot provides.
     pub(crate) fn wants_snapshot(&self) -> bool {
         self.snapshot_wanted.load(Ordering::Relaxed)
     }
 
-    /// Begins anew behind a snapshot: what was in the log is of no use any more. Nothing has changed when it fails.
+    /// Restarts the log after a snapshot, discarding its entries. On failure nothing has changed.
     pub(crate) fn restart(
         &mut self,
         base: Position,
@@ -230,7 +229,7 @@ impl Log {
         begun
     }
 
-    /// Forgets all entries; the next is the one after `base`.
+    /// Discards all entries; the next is the one after `base`.
     fn begin_at(&mut self, base: Position) {
         self.slots.clear();
         self.cache = Cache::new(self.options.cache_bytes);
@@ -238,27 +237,27 @@ impl Log {
         self.segments.iter_mut().for_each(|segment| segment.last_index = base.index);
     }
 
-    /// Whether `bytes` of entries can be appended without asking the disk for more space.
+    /// Whether `bytes` of entries can be appended without allocating disk space.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let frames = bytes / FRAME_BYTES + 2;
         self.spare.is_some() || self.room() >= (bytes + frames * FRAME_OVERHEAD_BYTES) as u64
     }
 
-    /// Makes the file of the next segment now: the one that was to be made ahead came too late.
+    /// Creates the next segment's file now, because the preallocated one is not ready.
     pub(crate) fn make_room(&mut self) -> Result<(), DiskError> {
         self.spare = Some(self.make_spare(self.options.segment_bytes)?);
         Ok(())
     }
 
-    /// Whether a file for the next segment should be made ahead: when this one is half full. Not sooner, because filling
-    /// a file slows the syncs of others, just when a process has started.
+    /// Whether to preallocate the next segment: once this one is half full. Not sooner, because filling a file would
+    /// slow other syncs just after the process has started.
     pub(crate) fn wants_spare(&self) -> bool {
         self.spare.is_none() && self.room() < self.offset
     }
 
-    /// Takes a file that was filled with zeros under [`SPARE_FILE`].
+    /// Accepts a file that was zero-filled as [`SPARE_FILE`].
     pub(crate) fn set_spare(&mut self, file: Arc<dyn DiskFile>) {
-        // One that was made in a hurry meanwhile is used first; this one is then made again.
+        // A file created on demand meanwhile is used first; this one is then created again.
         self.spare.get_or_insert(Spare { name: SPARE_FILE, file, size_bytes: self.options.segment_bytes });
     }
 
@@ -266,13 +265,13 @@ impl Log {
         self.options.segment_bytes
     }
 
-    /// Bytes of frames that were ever written, from some beginning.
+    /// Running total of frame bytes written, from an arbitrary origin.
     pub(crate) fn bytes_written(&self) -> u64 {
         self.bytes_written
     }
 
-    /// Writes entries, and the hard state when it is given and matters, without waiting for the disk. When it fails for
-    /// lack of space it may be called again with the same arguments.
+    /// Writes entries, and the hard state if it is given and must be persisted, without syncing. After a failure for
+    /// lack of space, it may be called again with the same arguments.
     pub(crate) fn append(
         &mut self,
         entries: &[Entry],
@@ -296,20 +295,20 @@ impl Log {
         Ok(())
     }
 
-    /// What is written and not known to be on the disk.
+    /// The pending sync, if some written frames are not durable yet.
     pub(crate) fn unsynced(&self) -> Option<Unsynced> {
         let file = &self.segments.back().expect("a log has a segment").file;
         (self.written > self.durable).then(|| Unsynced { sequence: self.written, file: file.clone() })
     }
 
-    /// The frames up to `sequence` are on the disk.
+    /// Records that the frames up to `sequence` are durable.
     pub(crate) fn synced(&mut self, sequence: u64) {
         assert!(sequence <= self.written, "synced data that was not written");
         self.durable = self.durable.max(sequence);
     }
 
-    /// Forgets segments whose entries a durable snapshot up to `index` holds; returns their files, to be removed in this
-    /// order, so that what is left always has no gap.
+    /// Drops the segments that a durable snapshot at `index` covers. Returns their files, which must be removed in this
+    /// order so that the rest never has a gap.
     pub(crate) fn cut(&mut self, index: u64) -> Vec<String> {
         let mut names = Vec::new();
         while self.segments.len() > 1 && self.segments[0].last_index <= index {
@@ -323,12 +322,12 @@ impl Log {
         names
     }
 
-    /// The file that an entry is in.
+    /// The name of the file that holds an entry.
     pub(crate) fn segment_of(&self, index: u64) -> String {
         self.segment(self.slot(index).segment).name.clone()
     }
 
-    /// Where in it the frame of the entry begins.
+    /// The offset of the entry's frame in its file.
     pub(crate) fn offset_of(&self, index: u64) -> u64 {
         self.slot(index).offset.into()
     }
@@ -360,18 +359,18 @@ impl Log {
         Ok(())
     }
 
-    /// The hard state as it may be written with the entries up to `index`: a commit index must not come to the disk before
-    /// the entries that it is about, lest a crash in between commits those that they replace, or none.
+    /// The hard state that may be written with the entries up to `index`. A commit index must not reach the disk before
+    /// its entries: a crash in between would commit the entries that they replace, or missing ones.
     fn hard_state_up_to(&self, index: u64) -> HardState {
         let index = if mutant::planted(Mutant::CommitBeforeEntries) { u64::MAX } else { index };
         HardState { commit: self.hard_state.commit.min(index), ..self.hard_state.clone() }
     }
 
-    /// Makes a new segment the last one. It gets its name when its first frame, which repeats what is only in the
-    /// segments before, is on the disk. Entries after `kept` are about to be replaced; with `restart`, the log begins anew
+    /// Starts a new segment. It is renamed into place once its first frame, which repeats the state held only in
+    /// earlier segments, is durable. Entries after `kept` are about to be replaced; with `restart`, the log restarts
     /// there.
     fn begin_segment(&mut self, kept: u64, restart: Option<Position>) -> Result<(), DiskError> {
-        // Whatever is in the segments before the last one is on the disk: recovery relies on it.
+        // All segments before the last must be durable: recovery relies on it.
         self.sync_now()?;
         let spare = match self.spare.take() {
             Some(spare) => spare,
@@ -416,7 +415,7 @@ impl Log {
         buffer
     }
 
-    /// Writes the frame that `buffer` holds; returns where it is.
+    /// Writes the frame in `buffer`; returns its offset and length.
     fn write(&mut self, mut buffer: Vec<u8>) -> Result<(u32, u32), DiskError> {
         frame::finish(&mut buffer);
         let end = self.offset + buffer.len() as u64;
@@ -427,14 +426,14 @@ impl Log {
         self.offset = end;
         self.bytes_written += place.1 as u64;
         self.written += 1;
-        // Not kept when one large frame made it large.
+        // Releases the memory that one large frame allocated.
         buffer.shrink_to(FRAME_BYTES / 4);
         self.buffer = buffer;
         let small = "a segment is smaller than 4 GiB";
         Ok((u32::try_from(place.0).expect(small), u32::try_from(place.1).expect(small)))
     }
 
-    /// Notes where an entry was written; entries of the same and of greater index are replaced.
+    /// Records an entry's location, replacing entries with the same or a higher index.
     fn note(&mut self, entry: &Entry, offset: u32, length: u32) {
         let next = self.last().index + 1;
         assert!(entry.index > self.base.index && entry.index <= next, "a gap before entry {}", entry.index);
@@ -467,7 +466,7 @@ impl Log {
     }
 }
 
-/// How many of the entries go into a frame of this size: at least one.
+/// Number of entries that fit into a frame of this size; at least one.
 fn fitting(entries: &[Entry], frame_bytes: usize) -> usize {
     let mut bytes = 0;
     let count = entries.iter().take_while(|entry| {

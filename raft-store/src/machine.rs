@@ -16,12 +16,12 @@ use crate::mutant::{self, Mutant};
 use crate::state::{Entry, KeyRange, Map, Revision, Snapshot};
 use crate::state_hash;
 
-/// How many revisions back deletions are remembered for [`Compare::RangeUnchanged`]. It is a count and not a
-/// time because `apply` knows no clock; at 1,000 deletions a second it is a quarter of a minute, far longer than a
-/// decision takes, and it bounds what a snapshot carries.
+/// Number of revisions for which deletions are tracked for [`Compare::RangeUnchanged`]. It is a count because `apply`
+/// has no clock. At 1,000 deletions a second it lasts about 16 seconds, far longer than a decision takes, and it bounds
+/// the size of a snapshot.
 pub(crate) const DELETES_WINDOW: u64 = 16_384;
 
-/// Everything that the log builds.
+/// The state that results from applying the log.
 #[derive(Clone)]
 pub(crate) struct Machine {
     map: Map,
@@ -29,13 +29,13 @@ pub(crate) struct Machine {
     deletes: imbl::Vector<(Revision, Bytes)>,
     /// Bytes of all keys and values.
     data_bytes: u64,
-    /// Of all entries.
+    /// Hash of all entries.
     state_hash: u64,
     index: Index,
     procedure: Option<Procedure>,
 }
 
-/// What one transaction did.
+/// The result of applying one transaction.
 #[derive(Debug)]
 pub(crate) struct Applied {
     pub(crate) response: TxnResponse,
@@ -48,7 +48,7 @@ impl Machine {
         Self::restore(Map::new(), Revision::FIRST, imbl::Vector::new())
     }
 
-    /// Puts together what a snapshot file held.
+    /// Builds the state from the contents of a snapshot file.
     pub(crate) fn restore(map: Map, revision: Revision, deletes: imbl::Vector<(Revision, Bytes)>) -> Self {
         let data_bytes = map.iter().map(|(key, entry)| size_of_pair(key, entry)).sum();
         let newest = map.values().map(|entry| entry.modified).max().unwrap_or(Revision::FIRST);
@@ -65,7 +65,7 @@ impl Machine {
         }
     }
 
-    /// The same, where keys are found by what `terms` says of their values.
+    /// The same state, indexed by `terms`.
     pub(crate) fn indexed(self, terms: IndexFn) -> Self {
         Self { index: Index::of(terms, &self.map), ..self }
     }
@@ -87,19 +87,18 @@ impl Machine {
         self.data_bytes
     }
 
-    /// The same entries at a much later revision: nobody who knew the state before may take a revision of it for one that
-    /// comes after this. What was deleted is not remembered.
+    /// The same entries at a much later revision, so that clients cannot confuse revisions of the old state with new
+    /// ones. Tracked deletions are dropped.
     pub(crate) fn moved_on(self, by: u64) -> Self {
         let by = if mutant::planted(Mutant::RevisionsGoOn) { 0 } else { by };
         Self::restore(self.map, Revision(self.revision.0 + by), imbl::Vector::new())
     }
 
-    /// Tells this state from others.
     pub(crate) fn state_hash(&self) -> u64 {
         self.state_hash
     }
 
-    /// Whether everything in memory is as it was written. Walks all of it.
+    /// Whether the entries still match the state hash. Scans all of them.
     pub(crate) fn is_sound(&self) -> bool {
         count(&self.map) == self.state_hash || mutant::planted(Mutant::MemoryNotCounted)
     }
@@ -108,7 +107,7 @@ impl Machine {
         Snapshot { revision: self.revision, map: self.map.clone(), index: self.index.clone() }
     }
 
-    /// What values are found by.
+    /// The index function.
     pub(crate) fn terms(&self) -> IndexFn {
         self.index.terms()
     }
@@ -118,7 +117,7 @@ impl Machine {
         self.map.iter()
     }
 
-    /// Remembered deletions in order, for a snapshot file.
+    /// Tracked deletions in order, for a snapshot file.
     pub(crate) fn deletes(&self) -> impl ExactSizeIterator<Item = &(Revision, Bytes)> {
         self.deletes.iter()
     }
@@ -193,7 +192,7 @@ impl Machine {
         }
     }
 
-    /// Deletions at or before this revision are forgotten.
+    /// Deletions at or before this revision are not tracked.
     fn deletes_floor(&self) -> Revision {
         Revision(self.revision.0.saturating_sub(DELETES_WINDOW))
     }
@@ -230,7 +229,7 @@ fn count(map: &Map) -> u64 {
 
 #[cfg(test)]
 impl Machine {
-    /// A bit flips in memory.
+    /// Flips a bit of a value in memory.
     pub(crate) fn flip(&mut self, key: &[u8]) {
         let (key, entry) = self
             .map

@@ -1,8 +1,8 @@
-//! One participant in Raft, without threads and without a clock: it is told what came in and what time it is, and
-//! says what must be synced and done. The driver's thread runs it; so can a simulation.
+//! One Raft participant, without threads or a clock: it takes inputs and the current time, and returns the syncs and
+//! other work to perform. The driver's thread or a simulation runs it.
 //!
-//! Invariants: `snapshot <= applied <= committed <= durable` (as indexes); a proposal is answered only when the
-//! entry that carries it was applied, and an entry is applied only when it is durable on a quorum.
+//! Invariants: `snapshot <= applied <= committed <= durable` (as indexes); a proposal is acknowledged only after its
+//! entry was applied, and an entry is applied only when it is durable on a quorum.
 
 mod apply;
 mod changes;
@@ -61,31 +61,31 @@ const CAMPAIGN_TICKS: std::ops::Range<usize> = Timing::DEFAULT.campaign_ticks();
 /// How long a new leader waits for its first responses. They take a round trip, which may exceed the election timeout; later
 /// ones arrive a heartbeat apart at any distance.
 const FIRST_RESPONSES: Duration = Duration::from_millis(600);
-/// From the second election in a row on, each gets twice the time of the one before, so often at most: votes wait for disks, and
-/// where these are slow none would ever be counted.
+/// From the second consecutive election on, the timeout doubles each time, at most this many times. Votes wait for a
+/// sync, so with slow disks no election would otherwise finish.
 const SLOWINGS_MAX: u64 = 3;
 
-/// Size of one message with entries, about; larger ones would delay heartbeats behind them.
+/// Approximate maximum size of a message with entries; larger ones would delay the heartbeats behind them.
 const MESSAGE_BYTES: u64 = 256 << 10;
 
-/// Messages under way to a member that has not answered: together less than a transport queues.
+/// Maximum unacknowledged messages per member; together they are smaller than a transport's queue.
 const INFLIGHT_MESSAGES: usize = 64;
 
-/// Committed entries handed out at a time.
+/// Maximum bytes of committed entries applied at a time.
 const APPLY_BYTES: u64 = 16 << 20;
 
-/// What [`crate::open`] found in the directory.
+/// The state that [`crate::open`] read from the directory.
 pub(crate) struct Parts {
     pub(crate) machine: Machine,
     pub(crate) log: Log,
-    /// Of the newest snapshot.
+    /// Metadata of the newest snapshot.
     pub(crate) meta: Meta,
     pub(crate) applied: Position,
-    /// After the last applied entry.
+    /// The configuration after the last applied entry.
     pub(crate) conf_state: ConfState,
-    /// Tells this run of the member from its others.
+    /// Distinguishes this run of the member from its other runs.
     pub(crate) run: u64,
-    /// The directory says that it has not been let in.
+    /// Whether the directory is marked as not yet admitted.
     pub(crate) is_joining: bool,
 }
 
@@ -104,51 +104,51 @@ pub(crate) struct Member {
     compaction: Compaction,
     run: u64,
     joining: Joining,
-    /// The directory says that this member has not been let in.
+    /// Whether the directory is marked as not yet admitted.
     is_marked: bool,
-    /// It was let in since it was started.
+    /// Whether this member was admitted during this run.
     was_let_in: bool,
-    /// How often it asked to be let in again since then.
+    /// Number of times that it has requested admission again.
     begun_anew: u64,
-    /// When something last came from each member.
+    /// When the last message from each member arrived.
     heard_at: BTreeMap<MemberId, Duration>,
-    /// The last term whose leader it knew, and the ticks that Raft was not told of since the last that it was.
+    /// The last term with a known leader, and the ticks withheld from Raft since its last tick.
     led_term: u64,
     held_ticks: u64,
     /// When the term or its leader last changed.
     leadership_changed_at: Duration,
-    /// Empty members that this one let in as the leader, and which run of them.
+    /// Empty members that this one admitted as the leader, each with its run.
     let_in: BTreeMap<MemberId, u64>,
     hashes: StateHashes,
     incoming: Option<Incoming>,
     outgoing_snapshots: Outgoing,
-    /// Raft waits for news of these, and nothing could be offered to them.
+    /// Members for which no snapshot could be offered; Raft is still waiting for that result.
     refused_snapshots: Vec<MemberId>,
     outgoing: Vec<Envelope>,
-    /// When `progress` was last told, unless it is to be told at once.
+    /// When `progress` was last published; `None` publishes it immediately.
     told_progress_at: Option<Duration>,
-    /// The disk was full; it is asked again at this time.
+    /// Set while the disk is full: the time of the next attempt.
     full_until: Option<Duration>,
-    /// What Raft wants written, while there is no space for it.
+    /// A Raft `Ready` that is waiting for disk space.
     unwritten: Option<Ready>,
     /// Written and not known to be durable, in the order of the log.
     unsynced: VecDeque<Written>,
-    /// Asked to stop: then it hands over what it leads, until this time at the latest.
+    /// Set on shutdown: the deadline for transferring leadership.
     leave_by: Option<Duration>,
-    /// The term in which it led and then handed over, to stop.
+    /// The term in which this member transferred leadership in order to stop.
     handed_over_in: Option<u64>,
-    /// When it last let another one lead because of a full disk.
+    /// When it last transferred leadership because of a full disk.
     moved_at: Duration,
-    /// Since when the leader believes that this member has more than it has.
+    /// Since when the leader has assumed that this member's log is longer than it is.
     ahead_since: Option<Duration>,
-    /// When it was first run.
+    /// The time of the first step.
     opened_at: Option<Duration>,
     now: Duration,
 }
 
-/// A ready of which everything is written.
+/// A `Ready` that is completely written.
 struct Written {
-    /// Of the last frame.
+    /// Sequence number of its last frame.
     sequence: u64,
     number: u64,
     /// To be sent when it is durable.
@@ -222,8 +222,8 @@ impl Member {
         Ok(member)
     }
 
-    /// Takes in what came, at time `now` (since a fixed moment). Returns what must be synced before the rest of it can go
-    /// on; the caller syncs it and calls [`synced`](Self::synced).
+    /// Processes inputs at time `now` (since a fixed instant). Returns the sync that further progress depends on; the
+    /// caller performs it and calls [`synced`](Self::synced).
     pub(crate) fn step(
         &mut self,
         inputs: impl Iterator<Item = Input>,
@@ -272,7 +272,7 @@ impl Member {
         self.advance()
     }
 
-    /// Raft's clock has moved one [`TICK`]. Not needed while there is nobody to talk to.
+    /// Advances Raft's clock by one [`TICK`]. Not needed while there are no other members.
     pub(crate) fn tick(&mut self) {
         let raft = &self.node.raft;
         if raft.leader_id != raft::INVALID_ID {
@@ -280,7 +280,7 @@ impl Member {
         }
         let slowings = raft.term.saturating_sub(self.led_term + 1).min(SLOWINGS_MAX);
         self.held_ticks += 1;
-        // Raft must not be touched while it waits for something to be written.
+        // Raft must not be touched while a `Ready` is waiting to be written.
         if self.unwritten.is_none() && self.held_ticks >= 1 << slowings {
             self.held_ticks = 0;
             let raft = &mut self.node.raft;
@@ -297,7 +297,7 @@ impl Member {
         }
     }
 
-    /// What an earlier call wanted synced is on the disk.
+    /// Reports that a sync returned by an earlier call is complete.
     pub(crate) fn synced(&mut self, unsynced: &Unsynced) -> Result<Option<Unsynced>, DriverError> {
         self.node.mut_store().synced(unsynced.sequence);
         while self.unsynced.front().is_some_and(|written| written.sequence <= unsynced.sequence) {
@@ -308,19 +308,19 @@ impl Member {
         self.advance()
     }
 
-    /// Messages for other members, to be sent before the caller waits for the disk: those of a leader may overtake its
-    /// own write, and those that must not are not among them yet.
+    /// Messages for other members, to be sent before the caller syncs. A leader's messages may precede its own sync;
+    /// messages that must wait for it are not included yet.
     pub(crate) fn take_messages(&mut self) -> Vec<Envelope> {
         messaging::leave_out_repeated(&mut self.outgoing);
         std::mem::take(&mut self.outgoing)
     }
 
-    /// Whether there is anybody to talk to.
+    /// Whether there are other members.
     pub(crate) fn needs_ticks(&self) -> bool {
         !self.is_sole_voter() || !self.conf_state.learners.is_empty()
     }
 
-    /// Whether there is more to do at once.
+    /// Whether more work can be done immediately.
     pub(crate) fn wants_more(&self) -> bool {
         let raft = &self.node.raft;
         if self.full_until.is_some() || self.unwritten.is_some() {
@@ -333,13 +333,13 @@ impl Member {
         raft.leader_id != raft::INVALID_ID && self.proposals.are_waiting() && !self.forwards.is_full()
     }
 
-    /// When it wants to be called though nothing came in.
+    /// When to step the member even without input.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         let task_at = self.forwards.next_task_at().map(|at| at.max(self.now + TICK));
         self.full_until.into_iter().chain(task_at).min()
     }
 
-    /// Refuses what was not proposed yet. What was, stays without an answer: it may be in the log.
+    /// Rejects requests that were not proposed yet. Proposed ones get no response, because they may be in the log.
     pub(crate) fn close(&mut self) {
         self.proposals.refuse(|| ProposeError::Closed);
         self.reads.refuse(&ReadError::Closed);
@@ -355,7 +355,7 @@ impl Member {
         voters[..] == [self.node.raft.id] && voters_outgoing.is_empty()
     }
 
-    /// The only voter need not wait for the clock.
+    /// Starts an election: the only voter need not wait for a timeout.
     fn campaign(&mut self) -> Result<(), DriverError> {
         if self.has_room(0)? {
             self.node.campaign().map_err(raft_failed)?;
@@ -363,15 +363,15 @@ impl Member {
         Ok(())
     }
 
-    /// Carries out what Raft wants, in the order it asks for (the comments of `raft::RawNode`): messages of a leader go
-    /// out before the disk has the entries (Raft thesis §10.2.1), those of a follower after; entries are written and then
-    /// synced by the caller; committed entries are applied.
+    /// Processes Raft's `Ready`s in the order that `raft::RawNode` documents: a leader's messages are sent before its
+    /// entries are durable (Raft thesis §10.2.1), a follower's after; entries are written and then synced by the
+    /// caller; committed entries are applied.
     fn advance(&mut self) -> Result<Option<Unsynced>, DriverError> {
         let again = self.unwritten.is_some();
         while let Some(ready) = self.next_ready() {
             if let Err(error) = self.write(&ready) {
-                // Raft has the entries already, so there is no way back: they wait for space. Where blocks are allocated
-                // ahead it does not come to this, because `has_room` was asked.
+                // Raft has already accepted the entries, so they must wait for space. On file systems that preallocate
+                // blocks, the earlier `has_room` check prevents this.
                 self.unwritten = Some(ready);
                 self.note_full(error)?;
                 break;
@@ -415,7 +415,7 @@ impl Member {
         })
     }
 
-    /// The rest of a ready whose entries are written.
+    /// Finishes a `Ready` whose entries are written.
     fn finish(&mut self, mut ready: Ready) -> Result<(), DriverError> {
         let messages = ready.take_persisted_messages();
         let committed = ready.take_committed_entries();
@@ -439,7 +439,7 @@ impl Member {
         self.apply(committed)
     }
 
-    /// The rest of a ready with a snapshot: Raft may go on only when all of it is on the disk.
+    /// Finishes a `Ready` with a snapshot: Raft may continue only once all of it is durable.
     fn finish_jump(&mut self, number: u64, messages: Vec<Message>) -> Result<(), DriverError> {
         self.node.mut_store().sync_now()?;
         self.node.on_persist_ready(number);

@@ -1,10 +1,10 @@
-//! Who takes part, and who leads.
+//! Types for membership and leadership.
 
 use std::fmt;
 
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
 
-/// A participant in Raft; unique in its cluster, never zero, never used again after a removal.
+/// A Raft member's ID: unique in its cluster, never zero, and never reused after a removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
@@ -14,7 +14,7 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// A cluster, told from every other one by a number that was drawn when it was made.
+/// A cluster's ID, generated randomly when the cluster is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClusterId(pub u64);
 
@@ -24,17 +24,17 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Who takes part, as far as this member has applied it.
+/// The membership, as far as this member has applied it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
-    /// They vote: a write needs a majority of them. In ascending order.
+    /// The voters, in ascending order. A write needs a majority of them.
     pub voters: Vec<MemberId>,
-    /// They get everything and do not vote. In ascending order.
+    /// The learners, in ascending order. They replicate the log but do not vote.
     pub learners: Vec<MemberId>,
 }
 
 impl Members {
-    /// What Raft calls a configuration, without what only Raft needs.
+    /// Converts from Raft's configuration.
     pub(crate) fn of(conf_state: &ConfState) -> Self {
         let sorted = |ids: &[u64]| {
             let mut members: Vec<MemberId> = ids.iter().copied().map(MemberId).collect();
@@ -44,7 +44,7 @@ impl Members {
         Self { voters: sorted(&conf_state.voters), learners: sorted(&conf_state.learners) }
     }
 
-    /// Whether it takes part, in either role.
+    /// Whether it is a voter or a learner.
     pub fn contains(&self, member: MemberId) -> bool {
         self.voters.contains(&member) || self.learners.contains(&member)
     }
@@ -53,23 +53,23 @@ impl Members {
 /// One step from one set of members to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// A new member gets everything from now on; it does not vote.
+    /// Adds a member that replicates the log but does not vote.
     AddLearner(MemberId),
-    /// A learner that has caught up votes from now on.
+    /// Makes a learner that has caught up a voter.
     Promote(MemberId),
-    /// The member takes part no longer. Its number must not be used again.
+    /// Removes a member. Its ID must not be reused.
     Remove(MemberId),
 }
 
 impl MembershipChange {
-    /// Whom it is about.
+    /// The affected member.
     pub fn member(self) -> MemberId {
         match self {
             Self::AddLearner(member) | Self::Promote(member) | Self::Remove(member) => member,
         }
     }
 
-    /// The change in Raft's words.
+    /// Converts to Raft's representation.
     pub(crate) fn to_raft(self) -> ConfChangeV2 {
         let change_type = match self {
             Self::AddLearner(_) => ConfChangeType::AddLearnerNode,
@@ -81,7 +81,7 @@ impl MembershipChange {
         ConfChangeV2 { changes: vec![change].into(), ..ConfChangeV2::default() }
     }
 
-    /// What it makes of a set of members: what Raft makes of it too.
+    /// Applies the change to a configuration, as Raft would.
     pub(crate) fn apply_to(self, conf_state: &mut ConfState) {
         let member = self.member().0;
         conf_state.voters.retain(|voter| *voter != member);
@@ -94,24 +94,24 @@ impl MembershipChange {
     }
 }
 
-/// How a new directory begins. An old one goes on as it is.
+/// How a new directory is initialized. An existing one is opened as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Founding {
     /// As a new cluster of this one member.
     #[default]
     Alone,
-    /// As a member that waits for the leader of an existing cluster to tell it everything: a new one, or one that was there
-    /// before and lost its directory.
+    /// As a member that receives all data from the leader of an existing cluster: a new member, or one that lost its
+    /// directory.
     Join,
-    /// As [`Join`](Self::Join), also when the directory holds something: it is set aside, and fetched anew from the others.
-    /// For a member whose data is damaged or differs from theirs; it goes on under the same number.
+    /// As [`Join`](Self::Join), but any existing data is set aside and fetched again from the other members. For a
+    /// member whose data is corrupt or has diverged; it keeps its ID.
     Reseed,
 }
 
-/// How far the leader knows a member to be.
+/// A member's replication progress, as the leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// Whom this is about.
+    /// The member.
     pub member: MemberId,
     /// Whether it votes.
     pub is_voter: bool,
@@ -119,25 +119,25 @@ pub struct Progress {
     pub matched: u64,
     /// How many entries it lacks.
     pub behind: u64,
-    /// Whether it answers.
+    /// Whether it is responsive.
     pub contact: Contact,
-    /// Whether it is being sent the whole state.
+    /// Whether it is receiving a snapshot.
     pub is_receiving_snapshot: bool,
 }
 
-/// What the leader hears of a member.
+/// Whether a member is responding to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contact {
-    /// It answered within the last 600 ms, or is the leader itself.
+    /// It responded within the last three election timeouts (600 ms by default), or is the leader itself.
     Active,
-    /// It did not, but the leader is so new that its first answer may be on the way: followers do not hear of each other.
-    /// That lasts 600 ms at most.
+    /// It has not responded, but the leader is so new that the first response may be in flight: followers do not track
+    /// each other. This lasts at most three election timeouts.
     Awaited,
-    /// It had time to answer and did not.
+    /// It had time to respond and did not.
     Silent,
 }
 
-/// Who leads, as this member knows it.
+/// The current leadership, as this member sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
     /// The current Raft term.

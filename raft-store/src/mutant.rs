@@ -1,66 +1,66 @@
-//! Faults planted on purpose, one at a time, to see that the simulation finds them. Outside of tests there are none:
-//! each hook is a constant `false` then.
+//! Deliberate bugs, enabled one at a time to check that the simulation finds them. Outside of tests, each hook is a
+//! constant `false`.
 
-/// A fault, each like one that some store had.
+/// A deliberate bug, each modelled on one that a real store had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mutant {
     /// A write counts as durable before it is synced.
     AckBeforeSync,
-    /// Term and vote come to the disk with the next entry only.
+    /// Term and vote are persisted only with the next entry.
     VoteNotPersisted,
     /// A segment's name may be lost by a crash.
     FolderNotSynced,
     /// A snapshot may be incomplete after a crash, and the log before it is gone.
     SnapshotNotSynced,
-    /// A failed sync is taken for a good one.
+    /// A failed sync is treated as successful.
     SyncErrorIgnored,
-    /// What a crash left of a write stays behind the end of the log.
+    /// A torn write stays after the end of the log.
     TornTailKept,
-    /// A commit index comes to the disk before the entries that it is about.
+    /// A commit index reaches the disk before its entries.
     CommitBeforeEntries,
     /// A leader commits entries of earlier terms as soon as most members have them.
     EarlierTermCommitted,
-    /// After a restart the last applied entry counts, and its data is missing.
+    /// After a restart the last entry counts as applied, but its data is missing.
     AppliedWithoutData,
     /// After a restart the last applied entry is applied again.
     AppliedTwice,
     /// A restart forgets that a member was promoted.
     PromotionForgotten,
-    /// After a restart the revision is the greatest of the entries: those of deletions are given again.
+    /// After a restart the revision is the highest among the entries, so revisions of deletions are reused.
     RevisionReused,
-    /// The log goes on from old entries after a snapshot was installed.
+    /// The log continues from old entries after a snapshot was installed.
     SnapshotWithoutLogCut,
-    /// What is applied depends on who applies it.
+    /// The result of applying an entry depends on the member.
     ApplyByMember,
     /// A leader reads from its own state long after its lease.
     LeaseTooLong,
-    /// A leader reads from its own state while it lets another one lead.
+    /// A leader reads from its own state during a leadership transfer.
     LeaseInTransfer,
-    /// A voter that was restarted votes at once, whatever it promised to a leader before.
+    /// A restarted voter votes immediately, ignoring any lease that it granted.
     LeaseForgotten,
-    /// A follower answers linearizable reads by itself.
+    /// A follower serves linearizable reads locally.
     ReadAnywhere,
-    /// A forwarded write that comes twice happens twice.
+    /// A forwarded write that arrives twice is applied twice.
     ForwardedTwice,
-    /// A deposed leader says that a write did not happen, which may be in its log.
+    /// A deposed leader rejects a write that may be in its log.
     DeposedLeaderDenies,
     /// A write counts as replaced while its own leader still leads.
     SupersededTooEarly,
-    /// A watch goes on behind what the history has forgotten.
+    /// A watch continues past evicted history.
     WatchGap,
-    /// A watch begins with what was seen before.
+    /// A watch starts with an event that was already seen.
     WatchRepeats,
-    /// A watch from a future revision shows what comes before it.
+    /// A watch from a future revision delivers earlier events.
     WatchFromPast,
-    /// A watch claims to have shown what it has not.
+    /// A watch reports progress beyond the events that it has delivered.
     WatchProgressAhead,
-    /// An empty member votes and acknowledges before it is let in.
+    /// An empty member votes and acknowledges before it is admitted.
     EmptyMemberSpeaks,
-    /// Nobody counts whether memory is as it was written.
+    /// The in-memory state is never checked against its hash.
     MemoryNotCounted,
-    /// A leader that is to stop lets nobody else lead.
+    /// A stopping leader does not transfer leadership.
     NoHandOver,
-    /// A store that was recovered or restored goes on at the revisions of the old one.
+    /// A recovered or restored store continues at the revisions of the old one.
     RevisionsGoOn,
 }
 

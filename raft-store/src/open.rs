@@ -1,5 +1,5 @@
-//! From the files of a directory to a member that can run. Everything is checked first; only then is a torn tail cut and
-//! an old file removed.
+//! Opens a directory's files as a runnable member. Everything is checked before a torn tail is truncated or an old file
+//! is removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,20 +21,20 @@ use crate::mutant::{self, Mutant};
 use crate::shared::Shared;
 use crate::snapshot_file::{self, Meta};
 
-/// Before the first entry: an index that needs no entry, so that a member that joins begins with a snapshot and learns
-/// from it who the members are.
+/// The position before the first entry. It has no entry, so a joining member starts with a snapshot and learns the
+/// membership from it.
 pub(crate) const GENESIS: Position = Position { index: 1, term: 1 };
 
-/// Where a member begins that joins: before everything, so that it is sent a snapshot.
+/// The initial position of a joining member: before [`GENESIS`], so that it is sent a snapshot.
 const NOTHING: Position = Position { index: 0, term: 0 };
 
-/// Newest entries kept in memory. One member reads each back once, right after writing it.
+/// Size of the cache of the newest entries. A single member reads each back once, right after writing it.
 const CACHE_BYTES: usize = 4 << 20;
 
-/// Entries applied at a time while the log is read back.
+/// Bytes of entries applied at a time during replay.
 const REPLAY_BYTES: u64 = 4 << 20;
 
-/// Opens what `disk` holds. `run` is a number that no other run of the member has, nearly.
+/// Opens the store on `disk`. `run` is a random number that identifies this run of the member.
 pub(crate) fn open(
     config: &Config,
     timing: crate::Timing,
@@ -75,11 +75,12 @@ fn is_joining(names: &[String]) -> bool {
     names.iter().any(|name| name == JOINING_FILE)
 }
 
-/// What a file is called that is kept only to be looked at.
+/// Suffix of files that were set aside and are kept only for inspection.
 const ASIDE: &str = ".aside";
 
-/// Takes everything out of use that the directory holds, unless the member waits already to be let in. From the first step on,
-/// opening the directory waits to be let in too. What was set aside an earlier time goes: the member had a state since.
+/// Sets the directory's data aside, unless the member is already waiting for admission. From the first step on,
+/// reopening the directory also waits for admission. Files from an earlier reseed are removed, since the member has had
+/// a state after it.
 fn set_aside(disk: &dyn Disk) -> Result<(), OpenError> {
     let mut names = disk.list()?;
     let waits = is_joining(&names);
@@ -110,13 +111,13 @@ fn newest_snapshot(names: &[String]) -> Option<&String> {
 }
 
 fn log_options(config: &Config) -> log::Options {
-    // What is proposed at a time, half a segment and one transaction, must fit in a fresh one.
+    // One round of proposals, half a segment plus one transaction, must fit into an empty segment.
     let least = 2 * config.txn_bytes_max as u64 + (64 << 10);
     let segment_bytes = config.segment_bytes.clamp(least.min(MAX_SEGMENT_BYTES), MAX_SEGMENT_BYTES);
     log::Options { member: config.member, segment_bytes, cache_bytes: CACHE_BYTES }
 }
 
-/// Offsets in a segment are kept as u32.
+/// Offsets in a segment are stored as u32.
 const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
 fn restore(
@@ -128,13 +129,13 @@ fn restore(
     let (mut meta, mut machine) = snapshot_file::read(&**disk, newest)?;
     let no_log = names.iter().all(|name| log::segment::sequence_of(name).is_none());
     let log = if no_log && [NOTHING, GENESIS].contains(&meta.position) {
-        // The process ended between making the first snapshot and the log.
+        // The process ended between creating the first snapshot and creating the log.
         Log::create(disk.clone(), log_options(config), meta.position, meta.conf_state.clone())?
     } else {
         let recovered = log::recover(disk, log_options(config), names, meta.position)?;
         let received = names.iter().any(|name| name == snapshot_file::RECEIVED_FILE);
         if received && recovered.base().index > meta.position.index {
-            // The process ended between the new beginning of the log and the renaming.
+            // The process ended between restarting the log and renaming the received snapshot.
             (meta, machine) = snapshot_file::read_unnamed(&**disk, snapshot_file::RECEIVED_FILE)?;
             recovered.check_continues(meta.position)?;
             snapshot_file::take_received(&**disk, meta.position.index)?;
@@ -155,10 +156,10 @@ fn create(
             (disk.path(name), "there is a log, but the snapshot that it continues is missing");
         return Err(OpenError::Damaged { path, offset: 0, reason });
     }
-    // A member that was to join and was interrupted goes on with that.
+    // A member whose join was interrupted resumes it.
     let joins = config.founding != Founding::Alone || is_joining(names);
     let meta = if joins {
-        // Before there is anything that could be taken for a member's.
+        // The marker comes before any file that could be mistaken for an admitted member's.
         disk.create(JOINING_FILE)?.sync()?;
         disk.sync_dir()?;
         let known = || names.iter().rev().find_map(|name| snapshot_file::cluster_of(&**disk, name));
@@ -175,8 +176,8 @@ fn create(
     Ok((meta, machine, log))
 }
 
-/// Applies the committed entries after the snapshot; returns the position of the last, and who the members are then.
-/// They also fill the history, so that watchers can go on over a restart.
+/// Applies the committed entries after the snapshot; returns the position of the last, and the configuration at that
+/// point. They also fill the history, so that watches can resume across a restart.
 fn replay(
     machine: &mut Machine,
     log: &Log,
@@ -186,8 +187,8 @@ fn replay(
 ) -> Result<(Position, ConfState), OpenError> {
     let mut applied = snapshot;
     loop {
-        // What is in the log of the only voter is committed: its own disk is the quorum. As soon as it is not the only one
-        // any more, that holds no longer.
+        // A sole voter's whole log is committed, because its own disk is the quorum. That ends at the entry that adds
+        // another voter.
         let alone = conf_state.voters == [shared.id.0];
         let end = if alone { log.last().index } else { log.hard_state().commit } + 1;
         if applied.index + 1 >= end {
@@ -230,7 +231,7 @@ pub(crate) fn holds_a_store(names: &[String]) -> bool {
     newest_snapshot(names).is_some() || names.iter().any(|name| log::segment::sequence_of(name).is_some())
 }
 
-/// The state after everything that is in the log, known to be committed or not; `None` when there is no state.
+/// The state after applying the whole log, committed or not; `None` if there is no state.
 pub(crate) fn read_all_of_it(
     config: &Config,
     procedure: Option<Procedure>,
@@ -256,7 +257,7 @@ pub(crate) fn read_all_of_it(
     Ok(Some((applied, machine)))
 }
 
-/// The entry has passed its checksum, so a greater version is that of a later release.
+/// The entry has passed its checksum, so a higher version means a later release.
 fn unreadable(disk: &dyn Disk, log: &Log, entry: &raft::eraftpb::Entry) -> OpenError {
     let path = disk.path(&log.segment_of(entry.index));
     match entry.data.first() {
@@ -270,7 +271,7 @@ fn unreadable(disk: &dyn Disk, log: &Log, entry: &raft::eraftpb::Entry) -> OpenE
     }
 }
 
-/// Removes unfinished files, snapshots older than the one in use, and segments of which it holds everything.
+/// Removes unfinished files, older snapshots, and segments that the current snapshot covers.
 fn remove_leftovers(disk: &dyn Disk, snapshot: u64, segments: Vec<String>) -> Result<(), OpenError> {
     let old = |name: &String| snapshot_file::index_of(name).is_some_and(|index| index < snapshot);
     let unfinished = |name: &String| {

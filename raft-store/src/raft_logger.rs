@@ -1,11 +1,10 @@
-//! What the Raft library has to say, in our log.
+//! Forwards the Raft library's log output to `tracing`.
 
 use std::fmt::{self, Write};
 
 use slog::{Drain, KV, Level, Never, OwnedKVList, Record};
 
-/// A logger that passes everything to `tracing`, two levels less important: what the library takes for news is detail
-/// here.
+/// A logger that forwards to `tracing`. It lowers info to debug and debug to trace, because the library is verbose.
 pub(crate) fn logger() -> slog::Logger {
     slog::Logger::root(ToTracing, slog::o!())
 }
@@ -27,7 +26,7 @@ impl Drain for ToTracing {
     }
 }
 
-/// The message with its fields. Called only where `tracing` wants the event.
+/// The message with its fields. Called only if the event is enabled.
 fn text(record: &Record<'_>, values: &OwnedKVList) -> String {
     let mut fields = Fields(String::new());
     // Writing to a string does not fail.

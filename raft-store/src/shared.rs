@@ -1,4 +1,4 @@
-//! What the handles and the driver of one store share.
+//! State shared by a store's handles and its driver.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -21,13 +21,13 @@ use crate::transport::message::{Reply, Request};
 use crate::transport::{self, Envelope, MessageError};
 use crate::worker::Outcome;
 
-/// Memory that writes under way may take together.
+/// Maximum total memory of writes in flight.
 const BUDGET_BYTES: usize = 64 << 20;
 
 /// Unit of that budget: a small write takes one permit, so at most 65,536 wait at a time.
 const PERMIT_BYTES: usize = 1 << 10;
 
-/// When so much waits, messages of other members are dropped: what matters is sent again.
+/// Inbox limits beyond which peer messages are dropped; important ones are retransmitted.
 const MESSAGES_MAX: usize = 4_096;
 const MESSAGES_BYTES_MAX: usize = 64 << 20;
 
@@ -40,30 +40,30 @@ pub(crate) struct Shared {
     pub(crate) applied: watch::Sender<Revision>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) members: watch::Sender<Members>,
-    /// On the leader: how far the members are, not older than a few ticks.
+    /// On the leader: the members' progress, at most a few ticks old.
     pub(crate) progress: ArcSwap<Vec<Progress>>,
     pub(crate) history: History,
     pub(crate) inbox: Inbox<Input>,
     /// No other member can commit, so `state` has every acknowledged write: a local read is linearizable.
     sole_voter: AtomicBool,
-    /// Length of the messages of other members in the inbox.
+    /// Total bytes of the peer messages in the inbox.
     envelope_bytes: AtomicUsize,
-    /// Until when this member, as the leader, may answer reads by itself, in nanoseconds on `clock`; zero: it may not.
+    /// Expiry of the leader's read lease, in nanoseconds on `clock`; zero if there is none.
     lease_until: AtomicU64,
-    /// Somebody used the lease since it was last asked.
+    /// Whether the lease was used since the last check.
     lease_wanted: AtomicBool,
     /// The clock of the driver, when a driver runs.
     clock: OnceLock<Instant>,
-    /// The time, where a simulation tells it.
+    /// The current time in a simulation.
     #[cfg(test)]
     pub(crate) simulated_nanos: AtomicU64,
     pub(crate) counters: Counters,
     pub(crate) txn_bytes_max: usize,
-    /// Bytes of writes under way, in units of [`PERMIT_BYTES`].
+    /// Permits for writes in flight, in units of [`PERMIT_BYTES`].
     budget: Arc<Semaphore>,
 }
 
-/// What the driver counts, for [`crate::Status`].
+/// The driver's counters, for [`crate::Status`].
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) applied_index: AtomicU64,
@@ -78,18 +78,18 @@ pub(crate) struct Counters {
     pub(crate) disk_full: AtomicBool,
 }
 
-/// What the driver is asked to do.
+/// An input to the driver.
 pub(crate) enum Input {
     Propose(Proposal),
     Read(ReadRequest),
     Task(Task),
     Copy(oneshot::Sender<(Meta, Machine)>),
-    /// Write a snapshot, and cut the log.
+    /// Write a snapshot, and truncate the log.
     Compact,
     /// From another member.
     Envelope {
         envelope: Envelope,
-        /// Its length on the way.
+        /// Its encoded length.
         bytes: usize,
     },
     /// A background job has ended.
@@ -101,23 +101,23 @@ pub(crate) enum Input {
 pub(crate) struct Proposal {
     pub(crate) txn: Txn,
     reply: oneshot::Sender<Result<TxnResponse, ProposeError>>,
-    /// Given back when it is answered.
+    /// Released when the response is sent.
     _permit: OwnedSemaphorePermit,
 }
 
 impl Proposal {
-    /// Nobody may be waiting any more; that is not the driver's concern.
+    /// Sends the response, ignoring a caller that has gone.
     pub(crate) fn answer(self, answer: Result<TxnResponse, ProposeError>) {
         drop(self.reply.send(answer));
     }
 
-    /// Takes the transaction out; the rest waits for the answer.
+    /// Takes the transaction out, leaving the response channel.
     pub(crate) fn take_txn(&mut self) -> Txn {
         std::mem::take(&mut self.txn)
     }
 }
 
-/// A change of members or of leadership that somebody waits for.
+/// A pending membership change or leadership transfer.
 pub(crate) struct Task {
     pub(crate) request: Request,
     reply: oneshot::Sender<Result<Reply, NoReply>>,
@@ -134,7 +134,7 @@ pub(crate) enum NoReply {
 
 impl Task {
     pub(crate) fn answer(self, answer: Result<Reply, NoReply>) {
-        // Nobody may be waiting any more.
+        // The caller may have gone.
         self.reply.send(answer).ok();
     }
 }
@@ -151,7 +151,7 @@ impl ReadRequest {
     }
 }
 
-/// The end of a wait for an answer.
+/// The receiver for a response.
 pub(crate) type Answer<T, E> = oneshot::Receiver<Result<T, E>>;
 
 impl Shared {
@@ -185,7 +185,7 @@ impl Shared {
         }
     }
 
-    /// Hands a transaction to the driver, when there is room among the writes under way.
+    /// Submits a transaction to the driver, after waiting for a permit.
     pub(crate) async fn propose(
         &self,
         txn: Txn,
@@ -198,7 +198,7 @@ impl Shared {
         Ok(answer)
     }
 
-    /// Hands a task to the driver.
+    /// Submits a task to the driver.
     pub(crate) fn hand_in(&self, request: Request) -> Result<Answer<Reply, NoReply>, NoReply> {
         let (reply, answer) = oneshot::channel();
         let task = Task { request, reply };
@@ -214,14 +214,14 @@ impl Shared {
         self.sole_voter.store(alone, Ordering::Release);
     }
 
-    /// Asks the driver for all that makes up the state.
+    /// Requests a copy of the complete state from the driver.
     pub(crate) fn copy(&self) -> Option<oneshot::Receiver<(Meta, Machine)>> {
         let (reply, answer) = oneshot::channel();
         self.inbox.push(Input::Copy(reply)).ok()?;
         Some(answer)
     }
 
-    /// The clock that the driver tells the time by.
+    /// The instant from which the driver measures time.
     pub(crate) fn clock(&self) -> Instant {
         *self.clock.get_or_init(Instant::now)
     }
@@ -239,7 +239,7 @@ impl Shared {
         self.lease_until.store(nanos, Ordering::Release);
     }
 
-    /// Whether what is published here has every write that was acknowledged anywhere before this call.
+    /// Whether the lease guarantees that the published state has every write acknowledged anywhere before this call.
     pub(crate) fn has_lease(&self) -> bool {
         let until = self.lease_until.load(Ordering::Acquire);
         let holds = until > 0 && self.now().is_some_and(|now| now < Duration::from_nanos(until));
@@ -249,17 +249,17 @@ impl Shared {
         holds
     }
 
-    /// Reads come often enough for a lease to be worth asking for.
+    /// Requests renewal of the lease, because reads are frequent enough to benefit.
     pub(crate) fn want_lease(&self) {
         self.lease_wanted.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the lease was used since the last time this was asked.
+    /// Whether the lease was used since the last call.
     pub(crate) fn is_lease_wanted(&self) -> bool {
         self.lease_wanted.swap(false, Ordering::Relaxed)
     }
 
-    /// Asks the driver for a confirmation that the state is the newest.
+    /// Requests confirmation from the driver that the state is current.
     pub(crate) async fn confirm_read(&self) -> Result<Answer<(), ReadError>, ReadError> {
         let permit = self.permit(1).await.ok_or(ReadError::Closed)?;
         let (reply, answer) = oneshot::channel();
@@ -268,8 +268,8 @@ impl Shared {
         Ok(answer)
     }
 
-    /// Makes a new state visible, then answers those who wait for it, then wakes the watchers: an answer must not wait
-    /// for ten thousand wake-ups, and whoever has one must find its revision in the state and in the history.
+    /// Publishes a new state, then sends the responses, then wakes the watchers. A response must not wait for thousands
+    /// of wake-ups, and its recipient must find its revision in the state and in the history.
     pub(crate) fn publish(
         &self,
         commits: Vec<Commit>,
@@ -294,7 +294,7 @@ impl Shared {
         }
     }
 
-    /// A state of another member takes the place of this one's. Watchers that have not seen what lies between are told so.
+    /// Replaces the state with a snapshot from another member. Watchers that have missed changes end with an error.
     pub(crate) fn jump(&self, state: Snapshot) {
         let revision = state.revision;
         let old = self.state.swap(Arc::new(state.clone()));
@@ -304,12 +304,12 @@ impl Shared {
         drop(old);
     }
 
-    /// Hands a message of another member to the driver.
+    /// Submits a peer message to the driver.
     pub(crate) fn receive(&self, bytes: &[u8]) -> Result<(), MessageError> {
         self.take(transport::decode(self.cluster, bytes)?, bytes.len())
     }
 
-    /// The same, when it is known whose it must be.
+    /// As `receive`, and checks that the message is from `sender`.
     pub(crate) fn receive_from(&self, sender: MemberId, bytes: &[u8]) -> Result<(), MessageError> {
         let envelope = transport::decode(self.cluster, bytes)?;
         if envelope.from != sender {
@@ -327,13 +327,12 @@ impl Shared {
         self.inbox.push(Input::Envelope { envelope, bytes }).map_err(|_| MessageError::Closed)
     }
 
-    /// A message was taken out of the inbox.
+    /// Records that a message was taken out of the inbox.
     pub(crate) fn letter_taken(&self, bytes: usize) {
         self.envelope_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Ends everything that waits: writes, reads and watches. What was handed to the driver and not yet proposed did
-    /// not happen, and is told so.
+    /// Ends all waiting writes, reads and watches. Requests still in the inbox fail as not applied.
     pub(crate) fn close(&self) {
         self.sole_voter.store(false, Ordering::Release);
         self.set_lease(Duration::ZERO);
@@ -358,7 +357,7 @@ impl Shared {
         self.history.close();
     }
 
-    /// Waits for room among the writes under way; `None` when the store is closed.
+    /// Waits for capacity in the write budget; `None` if the store is closed.
     async fn permit(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let permits = bytes.div_ceil(PERMIT_BYTES).clamp(1, BUDGET_BYTES / PERMIT_BYTES);
         let permits = u32::try_from(permits).expect("the budget has few enough units");

@@ -1,9 +1,9 @@
-//! A whole cluster in one thread, everything from one seed: the store's own code for members, logs, snapshots, answers
-//! and watches, under a clock, a network and disks that the simulation makes and breaks.
+//! A deterministic simulation of a whole cluster in one thread, driven by one seed. It runs the store's real code for
+//! members, logs, snapshots, responses and watches, with a simulated clock, network and disks that inject faults.
 //!
-//! `world` runs it: a queue of events in the order of simulated time. After every step of a member the [`oracle`] checks
-//! what must always hold; when the faults are over the cluster must heal; in the end the clients' histories must be
-//! linearizable. `docs/simulation.md` tells how to run and to replay it.
+//! `world` runs a queue of events in order of simulated time. After every step of a member the [`oracle`] checks the
+//! invariants. When the faults end the cluster must heal, and finally the clients' histories must be linearizable.
+//! `docs/simulation.md` describes how to run and replay it.
 
 mod ambush;
 mod clients;
@@ -34,7 +34,7 @@ type Micros = u64;
 /// Declares counters that can be listed by name.
 macro_rules! counters {
     ($($name:ident)*) => {
-        /// What happened in a run, to see that the faults were not all asleep.
+        /// Event counts of a run, to check that the faults actually occurred.
         #[derive(Debug, Default, Clone, Copy)]
         struct Statistics { $($name: u64),* }
 
@@ -51,21 +51,21 @@ counters! {
     operations removed wiped flipped stepped_aside reseeded stopped saved second_lives
 }
 
-/// A run in which everything held.
+/// The result of a run without violations.
 #[derive(Debug)]
 struct Report {
     hash: u64,
     statistics: Statistics,
 }
 
-/// Runs one seed; the error says what did not hold.
+/// Runs one seed; the error describes the violation.
 fn run(seed: u64, print: bool) -> Result<Report, String> {
     let run = || {
         let mut world = World::new(seed, Profile::draw(seed), print);
         world.run().map_err(|violation| format!("seed {seed}: {}", violation.0))?;
         Ok(world.report())
     };
-    // A broken invariant that the store itself notices is as good as one that the oracle finds.
+    // A panic from one of the store's own assertions counts as a violation.
     std::panic::catch_unwind(run).unwrap_or_else(|panic| {
         let words = panic.downcast_ref::<String>().map(String::as_str);
         let words = words.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");

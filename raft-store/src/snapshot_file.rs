@@ -1,12 +1,13 @@
-//! Snapshot files: the whole state at one index of the log, so that the log before it can go.
+//! Snapshot files: the whole state at one log index, so that the earlier log can be removed.
 //!
 //! ```text
 //! magic | format u32 | block …        block: length u32 | crc32c u32 | bytes
 //! ```
 //!
-//! The first block is the [`Meta`], the others hold deletions and entries in key order, none split between two. Each
-//! checksum goes on from the one before, and the first from that of the head, so that blocks cannot change places. A file is written under another name,
-//! synced, renamed, and the directory synced: one that has its name is complete. The same state gives the same bytes.
+//! The first block is the [`Meta`]; the others hold deletions and entries in key order, none split between blocks. Each
+//! checksum continues the previous one, and the first continues that of the header, so blocks cannot be reordered. A
+//! file is written under a temporary name, synced and renamed, and the directory is synced, so a file with its final
+//! name is complete. The same state gives the same bytes.
 
 mod blocks;
 mod items;
@@ -30,39 +31,39 @@ pub(crate) use items::{Item, Items};
 
 const MAGIC: &[u8; 8] = b"ISOPDSNP";
 
-/// Of the layout. A greater one is from a later release and is left alone. All have blocks with the same heads, and in
-/// all but the first the chain of checksums begins with what comes before the blocks. Format 3 is taken by the
-/// header of encrypted files, which a [`Disk`] removes.
+/// Version of the layout. A file with a higher one is from a later release and is not modified. All versions have the
+/// same block headers, and from version 2 on the checksum chain starts with the file header. Format 3 is reserved for
+/// the header of encrypted files, which a [`Disk`] strips.
 const FORMAT: u32 = 2;
 
-/// The name while it is written.
+/// The file name during writing.
 pub(crate) const UNFINISHED_FILE: &str = "snapshot.tmp";
 
-/// The name of one that comes from another member, until it takes the place of the state.
+/// The file name of a snapshot from another member, until it is installed.
 pub(crate) const RECEIVED_FILE: &str = "snapshot-received.tmp";
 
-/// What a snapshot is of.
+/// A snapshot's metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Meta {
     pub(crate) cluster: ClusterId,
     /// The last entry it includes.
     pub(crate) position: Position,
-    /// Who the members were then.
+    /// The configuration at that entry.
     pub(crate) conf_state: ConfState,
 }
 
-/// The name of a snapshot file; in the order of names, snapshots are in the order of the log.
+/// The file name of a snapshot; names sort in log order.
 pub(crate) fn name_of(index: u64) -> String {
     format!("snapshot-{index:016x}.snap")
 }
 
-/// The index that a snapshot's name tells; `None` for other files.
+/// The index in a snapshot's name; `None` for other files.
 pub(crate) fn index_of(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("snapshot-")?.strip_suffix(".snap")?;
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?
 }
 
-/// Writes a snapshot; when it returns it is on the disk. Returns its length.
+/// Writes a snapshot durably. Returns its length.
 pub(crate) fn write(disk: &dyn Disk, meta: &Meta, machine: &Machine) -> Result<u64, DiskError> {
     write_file(disk, meta, |put| write_to(meta, machine, put))
 }
@@ -88,7 +89,7 @@ pub(crate) fn copy(
     })
 }
 
-/// Takes the next bytes of a file.
+/// Receives the next bytes of a file.
 type Put<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), DiskError>;
 
 fn write_file<E: From<DiskError>>(
@@ -98,7 +99,7 @@ fn write_file<E: From<DiskError>>(
 ) -> Result<u64, E> {
     let written = write_unfinished(disk, content);
     if written.is_err() {
-        // It takes space that may be missing; if removing fails too, opening the directory removes it.
+        // The partial file would use up scarce space. If removing it fails too, opening the directory removes it.
         drop(disk.remove(UNFINISHED_FILE));
     }
     let length = written?;
@@ -124,7 +125,7 @@ fn write_unfinished<E: From<DiskError>>(
     Ok(written)
 }
 
-/// Hands out the bytes of a snapshot file, in order; returns how many.
+/// Passes the bytes of a snapshot file to `put`, in order; returns their number.
 pub(crate) fn write_to<E>(
     meta: &Meta,
     machine: &Machine,
@@ -146,7 +147,7 @@ pub(crate) fn write_to<E>(
     Ok(blocks.bytes)
 }
 
-/// Hands out everything up to the end of the first block.
+/// Writes everything up to the end of the first block.
 fn begin_blocks<E, P: FnMut(&[u8]) -> Result<(), E>>(head: &Head, mut put: P) -> Result<BlockWriter<P>, E> {
     let mut prefix = MAGIC.to_vec();
     prefix.put_u32_le(FORMAT);
@@ -166,7 +167,7 @@ fn put_entry(into: &mut Vec<u8>, key: &[u8], entry: &Entry) {
     into.put_u64_le(entry.modified.0);
 }
 
-/// What Raft has to know of a snapshot.
+/// The snapshot's metadata in Raft's representation.
 pub(crate) fn for_raft(meta: &Meta) -> raft::eraftpb::Snapshot {
     let metadata = SnapshotMetadata {
         index: meta.position.index,
@@ -177,7 +178,7 @@ pub(crate) fn for_raft(meta: &Meta) -> raft::eraftpb::Snapshot {
     raft::eraftpb::Snapshot { metadata: Some(metadata).into(), ..raft::eraftpb::Snapshot::default() }
 }
 
-/// Gives a received file the name that it has as this member's own.
+/// Renames a received file to its final name.
 pub(crate) fn take_received(disk: &dyn Disk, index: u64) -> Result<(), DiskError> {
     disk.rename(RECEIVED_FILE, &name_of(index))?;
     disk.sync_dir()
@@ -193,12 +194,12 @@ pub(crate) fn read(disk: &dyn Disk, name: &str) -> Result<(Meta, Machine), OpenE
     Ok((meta, machine))
 }
 
-/// The same, whatever the file is called.
+/// As `read`, without checking the file's name.
 pub(crate) fn read_unnamed(disk: &dyn Disk, name: &str) -> Result<(Meta, Machine), OpenError> {
     read_file(disk.open(name)?, disk.path(name))
 }
 
-/// The same, for a file that may be anywhere.
+/// As `read_unnamed`, for a file at any path.
 pub(crate) fn read_file(file: Arc<dyn DiskFile>, path: PathBuf) -> Result<(Meta, Machine), OpenError> {
     let mut items = Items::open(file, path)?;
     let (mut map, mut deletes) = (Map::new(), imbl::Vector::new());
@@ -211,7 +212,7 @@ pub(crate) fn read_file(file: Arc<dyn DiskFile>, path: PathBuf) -> Result<(Meta,
     Ok((items.head.meta, Machine::restore(map, items.head.revision, deletes)))
 }
 
-/// Checks that every byte is as it was written, and makes nothing of them.
+/// Verifies all checksums without decoding the content.
 pub(crate) fn check(file: Arc<dyn DiskFile>, path: PathBuf) -> Result<(), OpenError> {
     let mut blocks = begin(file, &path)?;
     loop {
@@ -223,14 +224,14 @@ pub(crate) fn check(file: Arc<dyn DiskFile>, path: PathBuf) -> Result<(), OpenEr
     }
 }
 
-/// The cluster that a file is of, when its beginning is whole.
+/// The cluster ID in a file, if its first block is intact.
 pub(crate) fn cluster_of(disk: &dyn Disk, name: &str) -> Option<ClusterId> {
     let mut blocks = begin(disk.open(name).ok()?, &disk.path(name)).ok()?;
     let first = blocks.next().ok()?.ok()??;
     head(&first).map(|head| head.meta.cluster)
 }
 
-/// Checks what comes before the blocks.
+/// Checks the file header.
 fn begin(file: Arc<dyn DiskFile>, path: &Path) -> Result<BlockReader, OpenError> {
     let mut head = [0; MAGIC.len() + 4];
     let read = file.read_at(0, &mut head)?;
@@ -249,7 +250,7 @@ fn begin(file: Arc<dyn DiskFile>, path: &Path) -> Result<BlockReader, OpenError>
     Ok(blocks)
 }
 
-/// What the first block says.
+/// The content of the first block.
 pub(crate) struct Head {
     pub(crate) meta: Meta,
     pub(crate) revision: Revision,

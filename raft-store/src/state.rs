@@ -1,8 +1,7 @@
-//! What the store holds: an ordered map of keys to values with revisions, and cheap snapshots of it.
+//! The store's state: an ordered map of keys to values with revisions, and cheap snapshots of it.
 //!
-//! The map is persistent (copy on write, shared structure): cloning it costs a pointer, and a write copies
-//! only the few nodes on its path. So a reader holds a consistent state for as long as it likes and blocks
-//! nobody.
+//! The map is persistent (copy on write, shared structure): cloning it copies a pointer, and a write copies only the
+//! few nodes on its path. So a reader can hold a consistent state indefinitely without blocking anything.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use crate::index::Index;
 pub use crate::keyspace::{Entry, KeyRange, Revision};
 pub(crate) use crate::keyspace::{Map, successor};
 
-/// The whole state at one revision. Cloning costs a pointer; it never changes and blocks nobody.
+/// The whole state at one revision. It is immutable, cheap to clone, and blocks no writer.
 #[derive(Clone)]
 pub struct Snapshot {
     pub(crate) revision: Revision,
@@ -23,7 +22,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The revision this is the state of.
+    /// The revision of this state.
     pub fn revision(&self) -> Revision {
         self.revision
     }
@@ -42,8 +41,8 @@ impl Snapshot {
         found.into_iter().flatten().map(|(key, entry)| (key, &**entry))
     }
 
-    /// Those entries of the range of whose values `term` is said ([`crate::Config::terms`]), in key order. Costs as much as
-    /// there are.
+    /// The entries in the range whose values have the index term `term` ([`crate::Config::terms`]), in key order. The
+    /// cost is proportional to the number of results.
     pub fn range_of<'a>(
         &'a self,
         term: u64,
@@ -53,7 +52,7 @@ impl Snapshot {
         self.index.range(term, range).filter_map(entry)
     }
 
-    /// Goes back over a change, which was the last one of its key.
+    /// Reverts a change, which must be the latest one of its key.
     pub(crate) fn undo(&mut self, event: &Event) {
         let value = |entry: &Option<Arc<Entry>>| entry.as_ref().map(|entry| entry.value.clone());
         self.index.change(&event.key, value(&event.entry).as_deref(), value(&event.previous).as_deref());

@@ -1,26 +1,27 @@
-//! A number that tells two states apart: the sum of a hash of every entry. It is kept up to date with every change, in
-//! time that only depends on the change, and two members that applied the same have the same.
+//! The state hash: the sum of a hash of every entry. It is updated incrementally with each change, and is equal on
+//! members that have applied the same entries.
 //!
-//! What an entry adds when it is written it must take away, computed anew, when it is replaced: bytes that changed in
-//! memory meanwhile make the sum wrong for good. A full count finds those of entries that nobody touches.
+//! An entry's hash is added when it is written, and recomputed and subtracted when it is replaced, so memory corruption
+//! in between makes the sum permanently wrong. A full recomputation finds corruption in entries that are never
+//! replaced.
 //!
-//! It is no cryptographic hash: it finds accidents, not forgers, who are kept out by other means.
+//! It is not cryptographic: it detects accidents, and attackers are kept out by other means.
 
 use bytes::Bytes;
 
 use crate::state::Entry;
 
-/// Odd, with as many ones as zeros, and otherwise of no meaning.
+/// Arbitrary odd constants with about as many ones as zeros.
 const KEYS: [u64; 4] =
     [0x9e37_79b9_7f4a_7c15, 0xe703_7ed1_a0b4_28db, 0x8ebc_6af0_9c88_c6e3, 0x5899_65cc_7537_4cc3];
 
-/// What one entry adds.
+/// The hash of one entry.
 pub(crate) fn of_entry(key: &Bytes, entry: &Entry) -> u64 {
     let start = mix(entry.created.0 ^ KEYS[0], entry.modified.0 ^ KEYS[1]);
     hash(hash(start, key), &entry.value)
 }
 
-/// What all of them add together.
+/// The sum of the entries' hashes.
 pub(crate) fn of_all<'a>(entries: impl Iterator<Item = (&'a Bytes, &'a Entry)>) -> u64 {
     entries.fold(0, |sum: u64, (key, entry)| sum.wrapping_add(of_entry(key, entry)))
 }
@@ -42,7 +43,7 @@ fn hash(start: u64, bytes: &[u8]) -> u64 {
     let mut tail = [0; 16];
     tail[..chunks.remainder().len()].copy_from_slice(chunks.remainder());
     state = mix(word(&tail[..8]) ^ KEYS[1], word(&tail[8..]) ^ state);
-    // The length tells apart what the zeros of the tail make equal.
+    // The length distinguishes inputs that the zero padding makes equal.
     mix(state ^ KEYS[3], bytes.len() as u64 ^ KEYS[2])
 }
 

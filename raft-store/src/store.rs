@@ -1,4 +1,4 @@
-//! The handle that the rest of the system holds.
+//! The store's public handle.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::transport::message::{Reply, Request};
 use crate::transport::{Alone, MessageError, Transport};
 use crate::watch::{Watch, WatchEnd};
 
-/// A handle of an open store; cloning it costs a pointer.
+/// A handle of an open store. Cloning is cheap.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -40,7 +40,7 @@ pub struct Status {
     pub keys: usize,
     /// Bytes of all keys and values.
     pub data_bytes: u64,
-    /// Who leads.
+    /// The current leadership.
     pub leadership: Leadership,
     /// The last Raft entry applied here.
     pub applied_index: u64,
@@ -54,30 +54,30 @@ pub struct Status {
     pub disk_full: bool,
     /// Transactions applied since the store was opened.
     pub txns: u64,
-    /// Raft entries they came in; their ratio is the size of a batch.
+    /// Raft entries that held those transactions; the ratio is the average batch size.
     pub entries: u64,
-    /// Waits for the disk since the store was opened, and the time they took.
+    /// Number of log syncs since the store was opened.
     pub syncs: u64,
-    /// See `syncs`.
+    /// Total duration of those syncs.
     pub sync_time: Duration,
-    /// The oldest revision that watches and lists may ask for.
+    /// The oldest revision that watches and lists may request.
     pub history_floor: Revision,
     /// Events in the history.
     pub history_events: usize,
-    /// Memory of the history, at most.
+    /// Upper bound of the history's memory use.
     pub history_bytes: usize,
     /// Open watches.
     pub watchers: usize,
 }
 
 impl Store {
-    /// Opens or creates the directory, recovers state, returns the handle and the driver to run. What one member alone
-    /// acknowledged before is in the state at once; with more members, what is known to be committed.
+    /// Opens or creates the directory, recovers the state, and returns the handle and the driver to run. For a sole
+    /// member, the state immediately has every acknowledged write; with more members, those known to be committed.
     pub async fn open(config: Config) -> Result<(Self, Driver), OpenError> {
         Self::open_with(config, Arc::new(Alone)).await
     }
 
-    /// As [`open`](Self::open), with a way to the other members.
+    /// As [`open`](Self::open), with a transport to the other members.
     pub async fn open_with(
         config: Config,
         transport: Arc<dyn Transport>,
@@ -118,7 +118,7 @@ impl Store {
         opening.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 
-    /// As [`open`](Self::open), with a disk and a way to the other members of the caller's making; blocks while it reads.
+    /// As [`open`](Self::open), with the caller's disk and transport; blocks while it reads.
     pub fn open_on(
         config: &Config,
         disk: Arc<dyn Disk>,
@@ -157,9 +157,9 @@ impl Store {
         Self { shared }
     }
 
-    /// Proposes one transaction, on any member; returns when it is applied here (so durable on a quorum): what is read here
-    /// afterwards has it. Many calls in flight share a batch. A call that is dropped half-way may still happen. Waits
-    /// while too much is under way, and for some seconds while there is no leader.
+    /// Proposes one transaction, on any member. Returns once it is applied locally (and so durable on a quorum), so
+    /// later local reads see it. Concurrent calls share a batch. A cancelled call may still take effect. Waits while
+    /// too many writes are in flight, and for several seconds while there is no leader.
     pub async fn propose(&self, txn: Txn) -> Result<TxnResponse, ProposeError> {
         let (bytes, max) = (txn.size_bytes(), self.shared.txn_bytes_max);
         if bytes > max {
@@ -186,8 +186,8 @@ impl Store {
         Ok(self.snapshot())
     }
 
-    /// The state at a past revision, while history keeps it. Cheap for revisions that were just asked for or are recent;
-    /// else it walks back through the changes since.
+    /// The state at a past revision, while the history retains it. Cheap for recent or recently requested revisions;
+    /// otherwise it undoes all later changes.
     pub fn snapshot_at(&self, revision: Revision) -> Result<Snapshot, ReadError> {
         let now = self.snapshot();
         if now.revision == revision {
@@ -210,7 +210,7 @@ impl Store {
         }
     }
 
-    /// Changes of the range after `from` (exclusive). `from` may lie ahead; then earlier changes are not seen.
+    /// Changes of the range after `from` (exclusive). `from` may be in the future; earlier changes are then skipped.
     pub fn watch(&self, range: KeyRange, from: Revision) -> Result<Watch, WatchEnd> {
         let cursor = self.shared.history.subscribe(range, from)?;
         Ok(Watch::new(self.shared.clone(), cursor))
@@ -223,12 +223,12 @@ impl Store {
         Ok(Watch::new(self.shared.clone(), cursor))
     }
 
-    /// Who leads, and every change of it.
+    /// Subscribes to the current leadership.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.subscribe()
     }
 
-    /// Who this member is.
+    /// This member's ID.
     pub fn id(&self) -> MemberId {
         self.shared.id
     }
@@ -238,18 +238,18 @@ impl Store {
         self.shared.cluster
     }
 
-    /// Who takes part, and every change of it, as this member applies it.
+    /// Subscribes to the membership, as this member applies it.
     pub fn members(&self) -> watch::Receiver<Members> {
         self.shared.members.subscribe()
     }
 
-    /// On the leader: how far the members are. Empty on the others.
+    /// The members' replication progress on the leader; empty on other members.
     pub fn progress(&self) -> Vec<Progress> {
         Vec::clone(&self.shared.progress.load())
     }
 
-    /// Changes who takes part, on any member; returns when the change is applied here. Adding a learner that is there, or
-    /// promoting a voter, changes nothing and is no error. A leader that is to be removed hands leadership over first.
+    /// Changes the membership, from any member; returns once the change is applied locally. Adding an existing learner
+    /// or promoting a voter is a successful no-op. A leader that is being removed transfers leadership first.
     pub async fn change_membership(&self, change: MembershipChange) -> Result<(), MembershipError> {
         let member = change.member();
         match self.hand_in(Request::Change(change)).await {
@@ -265,7 +265,7 @@ impl Store {
         }
     }
 
-    /// Hands leadership to another voter, `None`: to the one that has most of the log. Returns who leads then.
+    /// Transfers leadership to another voter; `None` selects the most up-to-date one. Returns the new leader.
     pub async fn transfer_leadership(&self, to: Option<MemberId>) -> Result<MemberId, TransferError> {
         match self.hand_in(Request::Transfer(to)).await {
             Ok(Reply::Moving(to)) => Ok(to),
@@ -279,14 +279,15 @@ impl Store {
         }
     }
 
-    /// Has this member write a snapshot and cut its log, which frees the disk space of deleted values. Returns at once.
+    /// Triggers a snapshot and log truncation on this member, which frees the disk space of deleted values. Returns
+    /// immediately.
     #[doc(hidden)]
     pub fn compact(&self) {
         // A closed store writes nothing.
         drop(self.shared.inbox.push(Input::Compact));
     }
 
-    /// All that makes up the state, from the driver.
+    /// Requests a copy of the complete state from the driver.
     pub(crate) fn copy(&self) -> Option<oneshot::Receiver<(Meta, Machine)>> {
         self.shared.copy()
     }
@@ -296,13 +297,13 @@ impl Store {
         answer.await.unwrap_or(Err(NoReply::Unknown))
     }
 
-    /// Takes a message that another member's [`Transport`] sent to this one.
+    /// Handles a message that another member's [`Transport`] sent to this one.
     pub fn receive(&self, message: &[u8]) -> Result<(), MessageError> {
         self.shared.receive(message)
     }
 
-    /// As [`receive`](Self::receive), for a transport that knows who sent the message: one that speaks in another
-    /// member's name is refused.
+    /// As [`receive`](Self::receive), for a transport that authenticates the sender: a message that claims another
+    /// sender is rejected.
     pub fn receive_from(&self, sender: MemberId, message: &[u8]) -> Result<(), MessageError> {
         self.shared.receive_from(sender, message)
     }

@@ -6,7 +6,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// Raft's clock. By default a heartbeat is sent every two of these; for ten after one, nobody votes for another leader.
+/// Raft's clock period. By default a heartbeat is sent every two ticks, and for ten ticks after one, no member votes
+/// for another leader.
 pub(crate) const TICK: Duration = Duration::from_millis(20);
 pub(crate) const ELECTION_TICKS: usize = 10;
 pub(crate) const HEARTBEAT_TICKS: usize = 2;
@@ -62,9 +63,9 @@ impl Timing {
         TICK * self.election_ticks as u32
     }
 
-    /// An election begins after so many without a leader: later than the others may vote, also those whose clock began
-    /// between two ticks, because a vote that is refused costs another such time.
-    /// Spread as little as keeps two members from beginning together: half of the spread is what writers wait longer.
+    /// The range of ticks without a leader after which an election starts. It begins after all other members may vote,
+    /// even those whose timer started between two ticks, because a refused vote costs another timeout. The range is
+    /// just wide enough to avoid simultaneous candidates: on average, half of it is added to the writers' wait.
     pub(crate) const fn campaign_ticks(self) -> Range<usize> {
         self.election_ticks + 2..self.election_ticks * 3 / 2 + 2
     }

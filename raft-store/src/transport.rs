@@ -1,11 +1,11 @@
-//! Messages between members: who carries them, and how they look on the way.
+//! Messages between members: the transport trait and the wire format.
 //!
 //! ```text
 //! crc32c u32 of all that follows | format u8 | cluster u64 | kind u8 | to u64 | from u64 | fields …
 //! ```
 //!
-//! Raft copes with messages that are lost, late, doubled or out of order, so a transport may drop what it cannot send
-//! at once; it must not block and must not queue without bound.
+//! Raft tolerates lost, delayed, duplicated and reordered messages, so a transport may drop what it cannot send
+//! immediately. It must not block and must not queue without bound.
 
 pub(crate) mod message;
 
@@ -17,14 +17,14 @@ use crate::membership::{ClusterId, MemberId};
 use crate::wire::{Reader, put_bytes};
 use message::ControlMessage;
 
-/// Carries messages to other members.
+/// Delivers messages to other members.
 pub trait Transport: Send + Sync {
-    /// Takes a message for a member; called by the driver's thread, before it waits for the disk. The other side hands it
-    /// to [`crate::Store::receive`].
+    /// Sends a message to a member; called on the driver's thread, before it syncs. The receiving side passes it to
+    /// [`crate::Store::receive`].
     fn send(&self, to: MemberId, message: Bytes);
 }
 
-/// The transport of a member that has no others to talk to.
+/// The transport of a member without peers.
 #[derive(Debug, Clone, Copy)]
 pub struct Alone;
 
@@ -34,25 +34,25 @@ impl Transport for Alone {
     }
 }
 
-/// Why a message that came in was not taken.
+/// Why an incoming message was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// It is not what a member sends.
+    /// It is corrupt or has an unsupported format.
     #[error("the message is damaged or has an unsupported format")]
     Unreadable,
     /// It comes from another cluster.
     #[error("the message is from cluster {found}")]
     OtherCluster {
-        /// Which one.
+        /// The cluster ID in the message.
         found: ClusterId,
     },
-    /// It speaks in the name of another member than the one it came from.
+    /// It claims a different sender than the member that it came from.
     #[error("the message claims to be from member {found}, which did not send it")]
     OtherSender {
-        /// In whose name.
+        /// The claimed sender.
         found: MemberId,
     },
-    /// Too much waits already; Raft will send what matters again.
+    /// The inbox is full; Raft retransmits important messages.
     #[error("the message queue is full")]
     Overloaded,
     /// The store is closed.
@@ -62,7 +62,7 @@ pub enum MessageError {
 
 const FORMAT: u8 = 1;
 
-/// What members say to each other; the numbers are for ever.
+/// The Raft message types that are sent between members. The numbers must never change.
 const TYPES: [(u8, MessageType); 12] = [
     (1, MessageType::MsgAppend),
     (2, MessageType::MsgAppendResponse),
@@ -78,7 +78,7 @@ const TYPES: [(u8, MessageType); 12] = [
     (12, MessageType::MsgRequestPreVoteResponse),
 ];
 
-/// What one member sends to another.
+/// A message with its sender and recipient.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Envelope {
     pub(crate) to: MemberId,
@@ -98,7 +98,7 @@ impl Envelope {
     }
 }
 
-/// A letter as it goes over the network; `None` for Raft's messages that stay inside a member or carry a snapshot.
+/// Encodes a message for the network; `None` for Raft messages that are local to a member or carry a snapshot.
 pub(crate) fn encode(cluster: ClusterId, envelope: &Envelope) -> Option<Bytes> {
     let kind = match &envelope.body {
         Body::Raft(message) => TYPES.iter().find(|(_, known)| *known == message.msg_type)?.0,

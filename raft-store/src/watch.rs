@@ -22,11 +22,10 @@ impl Watch {
         Self { shared, changed: cursor.changed(), cursor }
     }
 
-    /// Waits for the next non-empty batch. Cancel-safe: events are handed out only when it returns. `Err` is
-    /// final.
+    /// Waits for the next non-empty batch. Cancel-safe: events are consumed only when it returns. `Err` is final.
     pub async fn next(&mut self) -> Result<Vec<Arc<Event>>, WatchEnd> {
         loop {
-            // Made before reading, so that it hears of a change between reading and waiting.
+            // Created before reading, so that a change between reading and waiting is not missed.
             let changed = self.changed.notified();
             match self.shared.history.read(&mut self.cursor) {
                 Read::Batch(events) => return Ok(events),
@@ -37,8 +36,8 @@ impl Watch {
         }
     }
 
-    /// Every change up to and including this revision has been handed out. It also moves on when only other keys
-    /// change, so it can be given to a client as a bookmark. Never goes back.
+    /// Every change up to and including this revision has been delivered. It also advances when only other keys change,
+    /// so it can be given to a client as a bookmark. Never decreases.
     pub fn progress(&self) -> Revision {
         self.shared.history.progress(&self.cursor)
     }

@@ -1,6 +1,6 @@
-//! How bytes are laid out on disk and between members: little-endian integers, and byte strings after their
-//! length as a u32. Written by hand so that every byte that comes from outside passes bounds checks that can be
-//! read here, and nothing of the Raft library's old codec ever sees one.
+//! The encoding on disk and between members: little-endian integers, and byte strings prefixed by their length as a
+//! u32. It is written out explicitly so that all bounds checks on external input are visible here, and the Raft
+//! library's old codec never parses any.
 
 use bytes::{Buf, BufMut};
 

@@ -1,4 +1,4 @@
-//! Slow work on files, off the driver's thread: one job at a time, each ends with an outcome in the inbox.
+//! Slow file operations, run off the driver's thread one job at a time. Each job puts its outcome into the inbox.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,24 +14,24 @@ use crate::membership::MemberId;
 use crate::snapshot_file::{self, Meta, RECEIVED_FILE};
 use crate::transport::message::SnapshotId;
 
-/// A part of a snapshot on its way: large enough to be worth a round trip, small enough to delay no heartbeat.
+/// Size of a snapshot chunk: large enough to be worth a round trip, small enough not to delay heartbeats.
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// Something to do with files.
+/// A job for the worker thread.
 pub(crate) enum Job {
-    /// Make the file of the next segment.
+    /// Create the file of the next segment.
     PrepareSegment { segment_bytes: u64 },
-    /// Write the state down. The machine is a clone, which costs a pointer.
+    /// Write a snapshot. The machine is a cheap clone.
     WriteSnapshot { meta: Meta, machine: Box<Machine> },
-    /// Read a part of a snapshot file, for a member that wants it.
+    /// Read a chunk of a snapshot file for another member.
     ReadChunk { to: MemberId, snapshot: SnapshotId, file: Arc<dyn DiskFile>, offset: u64 },
-    /// Write a part of a snapshot that another member sends; the first begins the file.
+    /// Write a chunk of a snapshot from another member; the first chunk creates the file.
     WriteChunk { offset: u64, bytes: Bytes },
-    /// Read back what was received.
+    /// Read and verify the received snapshot.
     CheckReceived { terms: IndexFn },
-    /// Count everything in memory.
+    /// Recompute the hash of the in-memory state.
     Count { machine: Box<Machine> },
-    /// Remove files that are of no use any more, in this order.
+    /// Remove obsolete files, in this order.
     Remove { names: Vec<String> },
 }
 
@@ -50,20 +50,20 @@ pub(crate) enum Outcome {
     },
     ChunkWritten(Result<(), DiskError>),
     Received(Box<Result<(Meta, Machine), OpenError>>),
-    /// Bytes in memory are not as they were written.
+    /// The in-memory state does not match its hash.
     Unsound,
     Sound,
     Removed(Result<(), DiskError>),
 }
 
 impl Job {
-    /// Does it; blocks.
+    /// Runs the job. Blocks.
     pub(crate) fn run(self, disk: &dyn Disk) -> Outcome {
         match self {
             Self::PrepareSegment { segment_bytes } => {
                 Outcome::Segment(segment::create_zeroed(disk, log::SPARE_FILE, segment_bytes))
             }
-            // What is wrong in memory must not get to the disk.
+            // Corrupt memory must not reach the disk.
             Self::WriteSnapshot { machine, .. } if !machine.is_sound() => Outcome::Unsound,
             Self::Count { machine } => {
                 if machine.is_sound() {
@@ -97,7 +97,8 @@ impl Job {
     }
 }
 
-/// Whoever is sent a file that rotted refuses it and begins again: so before the first chunk all of it is checked.
+/// Verifies the whole file before the first chunk, because a receiver would reject a corrupt file and restart the
+/// transfer.
 fn read_chunk(
     file: Arc<dyn DiskFile>,
     path: PathBuf,
@@ -114,7 +115,7 @@ fn read_chunk(
     Ok(bytes.into())
 }
 
-/// Makes it durable before anything relies on it.
+/// Makes the received file durable before anything relies on it, and reads it.
 fn check_received(disk: &dyn Disk, terms: IndexFn) -> Result<(Meta, Machine), OpenError> {
     disk.open(RECEIVED_FILE)?.sync()?;
     disk.sync_dir()?;

@@ -1,4 +1,4 @@
-//! Backups of real directories, and members that go on alone.
+//! Tests of backup, restore and single-member recovery on real directories.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -64,7 +64,7 @@ async fn a_restored_store_has_the_same_entries_in_a_new_cluster() {
     let (file, saved) = saved(&old, directory.path()).await;
     assert_eq!((saved.keys, saved.revision), (7, Revision(21)));
     assert_eq!(inspect(&file).expect("it is whole"), saved);
-    // What comes later is not in it.
+    // Later writes are not in the backup.
     let last = old.put("/late", "1").await;
     let dir = directory.path().join("new");
     let restored = restore(&dir, &file, MemberId(4)).expect("it is restored");

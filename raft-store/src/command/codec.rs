@@ -1,4 +1,4 @@
-//! Transactions as the data of a Raft entry: many to an entry.
+//! Encodes a batch of transactions as the data of one Raft entry.
 
 use bytes::{BufMut, Bytes};
 
@@ -6,7 +6,7 @@ use super::{Compare, Op, Txn};
 use crate::state::{KeyRange, Revision};
 use crate::wire::{Reader, bytes_len, put_bytes};
 
-/// First byte of an entry's data; a member that does not know it must not apply the entry.
+/// First byte of an entry's data; a member must not apply an entry with an unknown version.
 pub(crate) const VERSION: u8 = 1;
 
 const ABSENT: u8 = 1;
@@ -33,7 +33,7 @@ pub(crate) fn encode<'a>(txns: impl ExactSizeIterator<Item = &'a Txn>, into: &mu
     }
 }
 
-/// Length of one transaction in it.
+/// Encoded length of one transaction.
 pub(crate) fn encoded_len(txn: &Txn) -> usize {
     let compares = txn.compares.iter().map(|compare| match compare {
         Compare::Absent(key) | Compare::Present(key) => 1 + bytes_len(key),
@@ -50,15 +50,15 @@ pub(crate) fn encoded_len(txn: &Txn) -> usize {
     8 + compares.sum::<usize>() + ops.sum::<usize>()
 }
 
-/// Reads an entry's data. Every key and value gets memory of its own, so that one small value does not keep a whole
-/// entry alive. `None` when it is not something that [`encode`] writes.
+/// Decodes an entry's data. Each key and value is copied, so that one small value does not keep a whole entry alive.
+/// `None` if the data is not valid output of [`encode`].
 pub(crate) fn decode(data: &[u8]) -> Option<Vec<Txn>> {
     let mut reader = Reader::new(data);
     if reader.u8()? != VERSION {
         return None;
     }
     let count = reader.u32()?;
-    // Not reserved ahead: a count is not to be believed before what it counts was there.
+    // Not preallocated: the count is untrusted until its items have been read.
     let mut txns = Vec::new();
     for _ in 0..count {
         let (compares, ops) = (reader.u32()?, reader.u32()?);

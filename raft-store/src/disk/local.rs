@@ -9,23 +9,23 @@ use std::sync::Arc;
 use super::{Action, Disk, DiskError, DiskFile};
 use crate::error::OpenError;
 
-/// Held open and locked for as long as the directory is in use; its content means nothing.
+/// Held open and locked while the directory is in use; its content is unused.
 const LOCK_FILE: &str = "lock";
 
-/// Secrets of a cluster are in here: for its owner alone.
+/// Owner-only access, because the directory holds the cluster's secrets.
 const FOLDER_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 pub(crate) struct LocalDisk {
     dir: PathBuf,
-    /// Opened once: what is synced is the directory we locked.
+    /// Opened once, so that syncs apply to the directory that was locked.
     handle: File,
-    /// The lock ends when this is closed, also when the process is killed.
+    /// The lock is released when this is closed, including when the process is killed.
     _lock: File,
 }
 
 impl LocalDisk {
-    /// Makes the directory when it is missing, and locks it.
+    /// Creates the directory if it is missing, and locks it.
     pub(crate) fn open(dir: &Path) -> Result<Self, OpenError> {
         let fail =
             |action: Action, path: &Path, source| OpenError::from(DiskError::new(action, path, source));
@@ -43,7 +43,7 @@ impl LocalDisk {
     }
 }
 
-/// Opens a file that belongs to no store, to be read.
+/// Opens a file outside any store, for reading.
 pub(crate) fn file_to_read(path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
     let file = File::open(path).map_err(|error| DiskError::new(Action::Open, path, error))?;
     Ok(Arc::new(LocalFile { file, path: path.to_owned() }))
@@ -67,7 +67,7 @@ impl Disk for LocalDisk {
         let fail = |error| DiskError::new(Action::List, &self.dir, error);
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.dir).map_err(fail)? {
-            // A name that is not UTF-8 is none of ours.
+            // The store creates no names that are not UTF-8.
             names.extend(entry.map_err(fail)?.file_name().into_string().ok());
         }
         Ok(names)
@@ -109,7 +109,7 @@ impl Disk for LocalDisk {
 
 struct LocalFile {
     file: File,
-    /// Its name when it was opened; a renamed file keeps the old one here.
+    /// The path at the time of opening; not updated by a rename.
     path: PathBuf,
 }
 

@@ -1,7 +1,7 @@
-//! A disk in memory that can be crashed, filled and broken, for the tests.
+//! An in-memory disk for tests, which can simulate crashes, a full disk and I/O errors.
 //!
-//! Each file has what the process sees and what is durable. A crash keeps, of what was written and not synced, each
-//! sector or not, and of the names that were changed and not synced, the first few changes.
+//! Each file has a visible and a durable content. A crash keeps an arbitrary subset of the unsynced sectors, and a
+//! prefix of the unsynced name changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -27,21 +27,21 @@ struct State {
     files: HashMap<u64, FileState>,
     next_file: u64,
     faults: Faults,
-    /// Operations that change something, so far.
+    /// Number of mutating operations so far.
     changes: u64,
     syncs: u64,
 }
 
-/// What goes wrong, and when.
+/// The faults to inject.
 #[derive(Default, Clone)]
 pub(crate) struct Faults {
-    /// This change and every later operation fails: the process is as good as killed.
+    /// This change and every later operation fail, as if the process had been killed.
     pub(crate) killed_at: Option<u64>,
-    /// This sync, and only this one, fails, and what it was to bring to the disk never gets there.
+    /// Only this sync fails, and its data never becomes durable.
     pub(crate) sync_fails_at: Option<u64>,
-    /// Bytes that all files may have together.
+    /// Maximum total size of all files.
     pub(crate) capacity_bytes: Option<usize>,
-    /// Also overwriting needs space, as on a file system that copies on write, and there is none.
+    /// Overwrites also fail for lack of space, as on a full copy-on-write file system.
     pub(crate) full_for_overwrites: bool,
 }
 
@@ -71,7 +71,7 @@ impl MemoryDisk {
         self.lock().syncs
     }
 
-    /// What is left after the power failed: another disk, without faults.
+    /// Returns a new disk, without faults, with the state after a power failure.
     pub(crate) fn crashed(&self, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let state = self.lock();
@@ -105,13 +105,13 @@ impl MemoryDisk {
         self.lock().used_bytes()
     }
 
-    /// The bytes of a file, to look at.
+    /// A file's content.
     pub(crate) fn content(&self, name: &str) -> Vec<u8> {
         let state = self.lock();
         state.files[&state.names[name]].content.clone()
     }
 
-    /// Changes a file behind everybody's back.
+    /// Modifies a file directly, bypassing the store.
     pub(crate) fn tamper(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.lock();
         let id = state.names[name];
@@ -124,7 +124,7 @@ impl MemoryDisk {
         self.state.lock().expect("no test panics under the lock")
     }
 
-    /// Runs a change, unless the process is killed before it.
+    /// Applies a change, unless the process is killed before it.
     fn change<T>(
         &self,
         action: Action,
@@ -175,7 +175,7 @@ impl FileState {
 
     fn crashed(&self, random: &mut StdRng) -> Self {
         let mut after = self.clone();
-        // All, none, or each sector by itself.
+        // Keep all sectors, none, or a random subset.
         let odds = [0.0, 0.5, 1.0][random.random_range(0..3)];
         after.dirty.retain(|_| random.random_bool(odds));
         if after.dirty.is_empty() && random.random_bool(0.5) {
@@ -284,7 +284,7 @@ impl DiskFile for MemoryFile {
             let file = state.files.get_mut(&self.id).expect("an open file is kept");
             match result {
                 Ok(()) => file.sync(),
-                // As Linux does: the process goes on seeing what it wrote, and no later sync brings it to the disk.
+                // As on Linux: the process still sees its writes, but no later sync makes them durable.
                 Err(_) => file.dirty.clear(),
             }
             result

@@ -1,4 +1,4 @@
-//! The whole store on a disk that is killed, filled or broken under it.
+//! Tests of the whole store on a disk that crashes, fills up or fails.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Sender, channel};
@@ -66,7 +66,7 @@ async fn put(store: &Store, key: &str, value: &str) -> Result<Revision, ProposeE
     store.propose(Txn::of(vec![op])).await.map(|response| response.revision)
 }
 
-/// Waits for something that another thread brings about.
+/// Waits for a condition that another thread makes true.
 async fn eventually(what: &str, mut check: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !check().await {
@@ -75,7 +75,7 @@ async fn eventually(what: &str, mut check: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// What one writer knows of its own keys: the last number acknowledged and the last one tried.
+/// For each of one writer's keys: the last number acknowledged and the last one attempted.
 type Known = BTreeMap<String, (u32, u32)>;
 
 /// Writes ascending numbers to five keys until something fails or it is done.
@@ -111,9 +111,9 @@ fn check(store: &Store, known: &Known, acknowledged: Revision, what: &str) {
     keys.for_each(|key| assert!(known.contains_key(&key), "{what}: {key} was never written"));
 }
 
-/// One life: three writers at once, until the end or until the disk is gone.
+/// One run of the store with three concurrent writers, until they finish or the disk fails.
 async fn live(disk: &MemoryDisk, from: u32, known: &mut [Known; 3]) -> Revision {
-    // A disk that is gone already opens nothing, and nothing is acknowledged.
+    // If the disk has already failed, the store does not open and nothing is acknowledged.
     let Ok(running) = Running::try_open(disk) else { return Revision::FIRST };
     let [first, second, third] = known;
     let store = &running.store;
@@ -162,7 +162,7 @@ async fn a_sync_that_fails_stops_the_store_and_is_not_tried_again() {
     let syncs = disk.syncs();
     eventually("it is closed", async || running.put("/a", "4").await == Err(ProposeError::Closed)).await;
     assert_eq!(disk.syncs(), syncs, "no second try");
-    // What was acknowledged is still there to be read.
+    // Acknowledged writes remain readable.
     assert_eq!(running.store.snapshot().get(b"/a").map(|entry| entry.modified), Some(last));
     assert_eq!(running.store.linearizable().await.expect_err("not confirmed any more"), ReadError::Closed);
     let error = running.close().await.expect_err("it tells why");
@@ -229,7 +229,7 @@ async fn also_where_overwriting_needs_space_nothing_is_lost_when_there_is_none()
     running.put("/a", "1").await.expect("there is space");
     disk.set_faults(Faults { full_for_overwrites: true, ..Faults::default() });
     let store = running.store.clone();
-    // Raft has it already: it waits for space instead of being refused.
+    // Raft has already accepted the write, so it waits for space instead of being rejected.
     let waiting = tokio::spawn(async move { put(&store, "/b", "1").await });
     eventually("the disk is found full", async || running.store.status().disk_full).await;
     let refused = running.put("/c", "1").await;
@@ -269,7 +269,7 @@ async fn a_driver_that_is_dropped_leaves_nobody_waiting() {
     assert_eq!(put(&store, "/a", "1").await, Err(ProposeError::Closed));
 }
 
-/// Takes a while to go, as a listener with connections may.
+/// Is slow to drop, as a listener with connections may be.
 struct Slow(Sender<()>);
 
 impl Drop for Slow {
@@ -301,7 +301,7 @@ async fn a_change_of_members_right_after_opening_waits_for_nothing_else() {
     running.close().await.expect("it ends well");
 }
 
-/// Tells how often the disk was synced when entries went out.
+/// Reports the disk's sync count whenever entries are sent.
 struct Witness(MemoryDisk, Sender<u64>);
 
 impl Transport for Witness {
@@ -343,7 +343,8 @@ async fn writes_beyond_those_that_may_be_under_way_wait_outside() {
         tokio::spawn(async move { store.propose(Txn::of(vec![op])).await })
     };
     let writers: Vec<_> = (0..100).map(write).collect();
-    // Nobody takes them yet. All run on this thread: at its next turn each has come as far as it can.
+    // Nothing consumes the writes yet. All tasks run on this thread, so after yielding each has advanced as far as it
+    // can.
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }

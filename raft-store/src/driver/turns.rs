@@ -1,7 +1,7 @@
-//! What shares the driver's thread: the transport's tasks, which have their turns between its rounds.
+//! Runs the transport's tasks on the driver's thread, between its rounds.
 //!
-//! So a message of another member reaches this one, and the answer the network, without waking a thread: on a small
-//! machine that is most of what a write costs.
+//! A peer's message thus reaches the member, and the response reaches the network, without waking another thread. On a
+//! small machine, such wake-ups are most of the cost of a write.
 
 use std::future::Future;
 use std::io;
@@ -13,10 +13,10 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::inbox::Inbox;
 
-/// Work that ends with the driver.
+/// A task that ends with the driver.
 pub(super) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A sleep of the kernel's timers is about as long at least.
+/// About the shortest sleep that the kernel's timers provide.
 const NAP: Duration = Duration::from_micros(50);
 
 /// The tasks on this thread.
@@ -29,28 +29,28 @@ impl Turns {
         Ok(Self(runtime))
     }
 
-    /// Drops all tasks. What the system was asked for them, as the address of a name, is not waited for.
+    /// Drops all tasks, without waiting for their blocking calls, such as name resolution.
     pub(super) fn end(self) {
         self.0.shutdown_background();
     }
 
-    /// Lets every task go on as far as it can now: what was said is with the kernel afterwards.
+    /// Polls every ready task, so that queued messages have been passed to the kernel on return.
     pub(super) fn give(&self) {
         self.0.block_on(tokio::task::yield_now());
     }
 
-    /// The same, and on until something is in the inbox, at most for `timeout`.
+    /// Runs the tasks until the inbox has an item, for at most `timeout`.
     pub(super) fn until_filled<T>(&self, inbox: &Inbox<T>, timeout: Duration) {
         self.0.block_on(async {
             tokio::task::yield_now().await;
             if !timeout.is_zero() {
-                // Either way it is looked at next.
+                // The caller checks the inbox next in either case.
                 drop(tokio::time::timeout(timeout, inbox.filled()).await);
             }
         });
     }
 
-    /// The same until `more` than are there now have come.
+    /// Runs the tasks until `more` additional items have arrived, for at most `timeout`.
     #[expect(
         clippy::disallowed_methods,
         reason = "the thread serves nobody else, and tokio's timers are too coarse"

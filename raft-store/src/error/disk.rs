@@ -4,20 +4,20 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What was tried on a file or directory.
+/// An operation on a file or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Making the directory.
+    /// Creating the directory.
     MakeFolder,
-    /// Taking the lock of the directory.
+    /// Locking the directory.
     Lock,
     /// Listing the directory.
     List,
     /// Opening an existing file.
     Open,
-    /// Making an empty file.
+    /// Creating an empty file.
     Create,
-    /// Giving a file its name.
+    /// Renaming a file.
     Rename,
     /// Removing a file.
     Remove,
@@ -46,15 +46,15 @@ impl fmt::Display for Action {
     }
 }
 
-/// A file operation that the disk refused.
+/// A failed file operation.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}", path.display())]
 pub struct DiskError {
-    /// What was tried.
+    /// The operation.
     pub action: Action,
-    /// On which file or directory.
+    /// The file or directory.
     pub path: PathBuf,
-    /// The refusal.
+    /// The I/O error.
     pub source: io::Error,
 }
 
@@ -64,8 +64,8 @@ impl DiskError {
         Self { action, path: path.to_owned(), source }
     }
 
-    /// Whether it is for lack of space, so that trying again later makes sense. Never for a failed sync, whatever its
-    /// reason: nobody knows what reached the disk.
+    /// Whether the cause is lack of space, so that a later retry can succeed. Always false for a failed sync, because
+    /// it is unknown what reached the disk.
     pub fn is_full(&self) -> bool {
         let full = matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         full && self.action != Action::Sync

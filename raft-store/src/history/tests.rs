@@ -1,4 +1,4 @@
-//! Watches and past states against a model of what they must see.
+//! Tests of watches and past states against a model.
 
 use std::collections::BTreeMap;
 
@@ -207,7 +207,7 @@ fn topics_go_with_their_last_watcher() {
     }
 }
 
-/// A watcher and what it must see: everything in its range after where it began.
+/// A watcher and its expected events: everything in its range after its start.
 struct Watcher {
     cursor: Cursor,
     /// The latest revision when it began.
@@ -242,7 +242,7 @@ fn any_txns(random: &mut StdRng) -> Vec<Txn> {
     (0..random.random_range(1..5)).map(|_| txn(random)).collect()
 }
 
-/// Reads once and checks against what is expected; says whether the watcher goes on.
+/// Reads once and checks the result; returns whether the watcher continues.
 fn read_and_check(source: &Source, watcher: &mut Watcher, seed: u64) -> bool {
     let floor = source.history.sizes().floor;
     let progress = source.history.progress(&watcher.cursor);
@@ -263,7 +263,7 @@ fn read_and_check(source: &Source, watcher: &mut Watcher, seed: u64) -> bool {
         }
         Read::Again => true,
         Read::End(WatchEnd::TooSlow { after }) => {
-            // Who begins in the past and reads too late is cut off without a look at what it has missed.
+            // A watcher that starts in the past and reads too late is cut off, even if it missed nothing in its range.
             let late_start = after < watcher.began && after < floor;
             let lost = unread.is_some_and(|unread| unread > after && unread <= floor);
             assert!(lost || late_start, "seed {seed}: cut off too early");
@@ -406,7 +406,7 @@ fn a_jump_ends_those_who_missed_something_and_nobody_else() {
         source.history.snapshot_at(Revision(2)).err(),
         Some(NoState::Compacted { oldest: Revision(4) })
     );
-    // A jump over nothing forgets nothing.
+    // A jump to the current revision discards nothing.
     source.history.jump(source.machine.snapshot()).notify();
     assert!(source.history.subscribe(KeyRange::all(), Revision(4)).is_ok());
 }

@@ -1,8 +1,8 @@
-//! Who watches what: one topic per distinct range, found from a key without walking the other topics.
+//! Watch subscriptions: one topic per distinct range, found by key without scanning the other topics.
 //!
-//! Nearly all ranges are prefixes or single keys. Those are found by hash: one lookup per *distinct prefix
-//! length* in use, whatever the number of topics. Other ranges are few and tried one by one. A topic may be
-//! narrowed to an index term, so that a pod's change wakes its own node and not thousands of others.
+//! Nearly all ranges are prefixes or single keys. Those are found by hash: one lookup per *distinct prefix length* in
+//! use, whatever the number of topics. Other ranges are few and checked one by one. A topic may be narrowed to an index
+//! term, so that a pod's change wakes its own node and not thousands of others.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) struct Topics {
     free: Vec<TopicId>,
     by_key: HashMap<Bytes, TopicId>,
     by_prefix: HashMap<Bytes, TopicId>,
-    /// Length of a prefix in `by_prefix` → how many have it.
+    /// Number of prefixes in `by_prefix` of each length.
     prefix_lengths: BTreeMap<usize, usize>,
     others: Vec<(KeyRange, TopicId)>,
     by_term: HashMap<u64, Vec<(KeyRange, TopicId)>>,
@@ -97,7 +97,7 @@ impl Topics {
         (id, topic.changed.clone())
     }
 
-    /// Takes a watcher of `range` away, and the topic with the last one.
+    /// Removes a watcher of `range`, and the topic with its last watcher.
     pub(crate) fn leave(&mut self, id: TopicId, range: &KeyRange, term: Option<u64>) {
         let topic = self.topic_mut(id);
         topic.watchers -= 1;
@@ -129,7 +129,7 @@ impl Topics {
         }
     }
 
-    /// Notes that `key` changed at `revision` in every topic that holds it.
+    /// Records that `key` changed at `revision` in every topic that contains it.
     pub(crate) fn record(&mut self, key: &Bytes, revision: Revision, floor: Revision, touched: &mut Touched) {
         let Self { slots, by_key, by_prefix, prefix_lengths, others, .. } = self;
         let exact = by_key.get(key).into_iter();
@@ -143,7 +143,7 @@ impl Topics {
         }
     }
 
-    /// Notes the event in the topics of the terms that its old or its new value has.
+    /// Records the event in the topics of the terms that its old or new value has.
     pub(crate) fn record_terms(
         &mut self,
         event: &Event,
@@ -184,7 +184,7 @@ impl Topics {
         revisions.range(first..).copied()
     }
 
-    /// Nothing is known of what came before: every topic is complete from there on. Returns all watchers, to be woken.
+    /// Restarts every topic at `revision`, with no earlier changes. Returns all watchers, to be woken.
     pub(crate) fn begin_at(&mut self, revision: Revision) -> Vec<Arc<Notify>> {
         for topic in self.slots.iter_mut().flatten() {
             topic.revisions.clear();
@@ -249,7 +249,7 @@ impl Topics {
 }
 
 impl Topic {
-    /// Lists `revision`, once. Drops from the list what the history has forgotten and what exceeds the bound.
+    /// Lists `revision` once. Drops listed revisions that the history has evicted or that exceed the limit.
     fn push(&mut self, revision: Revision, floor: Revision) {
         if self.revisions.back() == Some(&revision) {
             return;

@@ -16,7 +16,7 @@ impl Cache {
         Self { entries: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    /// Adds the last entry of the log; those of the same and of greater index are replaced.
+    /// Appends an entry, replacing those with the same or a higher index.
     pub(crate) fn push(&mut self, entry: Entry) {
         while self.entries.back().is_some_and(|last| last.index >= entry.index) {
             let replaced = self.entries.pop_back().expect("checked to be there");

@@ -1,13 +1,13 @@
-//! A frame: what one write adds to the log.
+//! A frame: the unit that one write appends to the log.
 //!
 //! ```text
 //! length u32 | its complement u32 | crc32c u32 of all that follows | sequence u64 | durable u64 | items … | trailer u8
 //! ```
 //!
-//! Frames are numbered without gaps over all segments, and begin at multiples of eight bytes, so that the length
-//! and its complement never straddle two sectors: if they are there and disagree, it is damage and not a crash. `durable` is the number of the last frame known to be on the disk when this one was
-//! written: it is the proof, found later, that a broken frame had been whole. The trailer is never zero: in a file
-//! that was filled with zeros, a frame without it was never written to its end.
+//! Frames are numbered consecutively across segments. They start at multiples of eight bytes, so the length and its
+//! complement never straddle two sectors: a mismatch means corruption, not a crash. `durable` is the number of the last
+//! frame known to be on disk when this one was written; during recovery it proves that a broken frame was once
+//! complete. The trailer is never zero, so in a zero-filled file a frame without it was not completely written.
 
 use bytes::{BufMut, Bytes};
 use raft::eraftpb::{Entry, EntryType, HardState};
@@ -41,20 +41,20 @@ const NORMAL: u8 = 0;
 const CONF_CHANGE: u8 = 1;
 const CONF_CHANGE_V2: u8 = 2;
 
-/// One thing that a frame says.
+/// One item of a frame.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Item {
-    /// Term, vote and commit index from now on.
+    /// The new term, vote and commit index.
     HardState(HardState),
-    /// The entry before the first that follows.
+    /// The position of the entry before the first one that follows.
     Base(Position),
-    /// The same, and nothing before it belongs to the log any more: a snapshot took its place.
+    /// As `Base`, and a snapshot has replaced everything before it.
     Restart(Position),
-    /// An entry; it replaces those of the same and of greater index.
+    /// An entry; it replaces those with the same or a higher index.
     Entry(Entry),
 }
 
-/// A frame as it was found.
+/// A decoded frame.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Frame {
     pub(crate) sequence: u64,
@@ -64,16 +64,16 @@ pub(crate) struct Frame {
     pub(crate) padded: usize,
 }
 
-/// Why there is no frame.
+/// Why no frame could be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unreadable {
-    /// Nothing begins here: the length is zero.
+    /// No frame starts here: the length is zero.
     Blank,
-    /// The length cannot be: its complement disagrees, it is less than a frame has, or more than there is.
+    /// The length is invalid: it does not match its complement, is below the minimum, or exceeds the remaining bytes.
     Length,
-    /// The checksum does not fit; the frame would take this many bytes.
+    /// The checksum does not match; holds the frame's length.
     Checksum(usize),
-    /// The checksum fits, but not what it covers.
+    /// The checksum matches, but the content is invalid.
     Content,
 }
 
@@ -137,7 +137,7 @@ pub(crate) fn padded(length: usize) -> usize {
     length.next_multiple_of(ALIGN_BYTES)
 }
 
-/// Reads the frame at the beginning of `bytes`, which reach to the end of the segment.
+/// Reads the frame at the start of `bytes`, which extend to the end of the segment.
 pub(crate) fn read(bytes: &[u8]) -> Result<Frame, Unreadable> {
     let Some(head) = bytes.first_chunk::<LENGTH_BYTES>() else {
         return Err(if bytes.iter().all(|byte| *byte == 0) { Unreadable::Blank } else { Unreadable::Length });
@@ -157,9 +157,8 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Frame, Unreadable> {
     content(&bytes[UNCHECKED_BYTES..length]).ok_or(Unreadable::Content)
 }
 
-/// Whether a frame of this length, whose checksum does not fit, looks like one that a crash cut short: its end or a whole
-/// sector of it still has the zeros that the segment was filled with. Anything else is damage, because a crash leaves
-/// each sector as it was before or after the write.
+/// Whether a frame with a bad checksum looks like a torn write: its end, or a whole sector of it, still has the
+/// segment's initial zeros. Anything else is corruption, because a crash leaves each sector either old or new.
 pub(crate) fn looks_torn(bytes: &[u8], offset_in_file: usize, length: usize, sector: usize) -> bool {
     let frame = &bytes[..length];
     if frame.ends_with(&[0]) {
@@ -183,7 +182,7 @@ fn content(checked: &[u8]) -> Option<Frame> {
     Some(frame)
 }
 
-/// Reads one item; `None` when it is not one.
+/// Reads one item; `None` if it is invalid.
 pub(crate) fn item(reader: &mut Reader<'_>) -> Option<Item> {
     Some(match reader.u8()? {
         HARD_STATE => {

@@ -1,8 +1,8 @@
-//! Reading the log back: all of it is checked before anything is started or changed.
+//! Log recovery: the whole log is checked before anything is started or changed.
 //!
-//! A frame that cannot be read ends the log only where a crash can have left it so: in the last segment, with no
-//! later frame that proves it had been on the disk, and looking like a write that was cut short (see
-//! [`frame::looks_torn`]). Such a tail was never acknowledged and is cut. Everything else is damage.
+//! An unreadable frame ends the log only if a crash can explain it: it is in the last segment, no later frame proves
+//! that it was durable, and it looks like a torn write (see [`frame::looks_torn`]). Such a tail was never acknowledged
+//! and is truncated. Everything else is corruption.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use crate::mutant::{self, Mutant};
 /// No log gets this far, and arithmetic on smaller indexes cannot overflow.
 const INDEX_MAX: u64 = u64::MAX / 2;
 
-/// A log that was read, and what must be done before it is written to.
+/// A recovered log, and the repairs that it needs before it is written to.
 pub(crate) struct Recovered {
     pub(crate) log: Log,
-    /// Where the newest snapshot is: the segments before it may be gone.
+    /// Position of the newest snapshot; earlier segments may have been removed.
     snapshot: Position,
     /// Length of the last segment's file.
     file_bytes: u64,
-    /// Bytes of a torn write are in the last segment.
+    /// Whether the last segment contains a torn write.
     torn: bool,
-    /// Number and offset of the frames of the last segment that no later one proves to have been on the disk.
+    /// Sequence number and offset of each frame in the last segment that no later frame proves durable.
     unproven: VecDeque<(u64, usize)>,
-    /// The bytes from the first of them on.
+    /// The bytes from the first unproven frame onwards.
     tail: Vec<u8>,
 }
 
@@ -60,10 +60,9 @@ impl Recovered {
         self.log.base
     }
 
-    /// Cuts a torn tail and makes sure that everything that was read is on the disk, and the name of its file: after a crash
-    /// of the process alone it may have been read from the cache of the operating system. After a sync that failed, that
-    /// cache takes for written what is not, and no other sync would bring it to the disk: so what is not proven to be
-    /// there is written again.
+    /// Truncates a torn tail, and makes everything that was read durable, including the file's name: after a process
+    /// crash it may have come from the page cache. After a failed sync, the page cache marks unwritten pages as clean
+    /// and no later sync would write them, so unproven frames are rewritten.
     pub(crate) fn repair(self) -> Result<Log, DiskError> {
         let last = self.log.segments.back().expect("recovered logs have a segment");
         if let Some((_, offset)) = self.unproven.front() {
@@ -82,7 +81,7 @@ impl Recovered {
         Ok(self.log)
     }
 
-    /// Reads a segment and checks its header; returns its bytes, in its full length.
+    /// Reads a segment and checks its header; returns its bytes, padded to its full length.
     fn open_segment(&mut self, name: &str, first_sequence: u64) -> Result<Vec<u8>, OpenError> {
         let log = &mut self.log;
         let path = log.disk.path(name);
@@ -102,7 +101,7 @@ impl Recovered {
         let Ok(size) = u32::try_from(header.segment_bytes) else {
             return damaged("its length is invalid");
         };
-        // A file cut short reads as if what is missing had never been written.
+        // A truncated file reads as if the missing part had never been written.
         bytes.resize(size as usize, 0);
         log.written = first_sequence - 1;
         let (name, last_index) = (name.to_owned(), log.last().index);
@@ -111,10 +110,10 @@ impl Recovered {
         Ok(bytes)
     }
 
-    /// Takes over the frames of the segment that was opened last, up to the end of what was written.
+    /// Replays the frames of the most recently opened segment, up to the end of the written data.
     fn read_frames(&mut self, bytes: &[u8], last: bool) -> Result<(), OpenError> {
         let mut offset = segment::HEADER_BYTES;
-        // Whatever is in the segments before is on the disk.
+        // All earlier segments are durable.
         self.unproven.clear();
         while offset < bytes.len() {
             match frame::read(&bytes[offset..]) {
@@ -142,7 +141,7 @@ impl Recovered {
         }
         let first_sequence = self.log.segments.back().map_or(0, |segment| segment.first_sequence);
         if self.log.written < first_sequence {
-            // It was synced before the segment got its name.
+            // The first frame is synced before the segment is renamed into place.
             return self.damaged(segment::HEADER_BYTES, "the first frame is missing");
         }
         let tail = self.unproven.front().map_or(offset, |(_, begin)| *begin);
@@ -153,7 +152,7 @@ impl Recovered {
         Ok(())
     }
 
-    /// The frame has not been proven to be on the disk, and may prove others.
+    /// Adds the frame to `unproven`, and removes the frames that it proves durable.
     fn note_proof(&mut self, frame: &Frame, offset: usize) {
         while self.unproven.front().is_some_and(|(sequence, _)| *sequence <= frame.durable) {
             self.unproven.pop_front();
@@ -161,7 +160,7 @@ impl Recovered {
         self.unproven.push_back((frame.sequence, offset));
     }
 
-    /// Checks that the log as a whole goes on from the snapshot, and reaches what is known to be committed.
+    /// Checks that the log continues from the snapshot, and reaches the known commit index.
     pub(crate) fn check_continues(&self, snapshot: Position) -> Result<(), OpenError> {
         let log = &self.log;
         let begin = segment::HEADER_BYTES as u64;
@@ -192,10 +191,10 @@ impl Recovered {
     }
 }
 
-/// Takes over what a frame says.
+/// Applies a frame's items to the log.
 ///
-/// The first segment that is left begins after an entry that need not have been committed then. So a later leader's entries
-/// may reach back before it, into segments that are gone since `snapshot` holds what became of them.
+/// The first remaining segment starts after an entry that may not have been committed at the time. So a later leader's
+/// entries may start before it, in segments that were removed because `snapshot` covers them.
 fn replay(log: &mut Log, frame: Frame, offset: usize, snapshot: Position) -> Result<(), &'static str> {
     let first = log.segments.back().is_some_and(|segment| segment.first_sequence == frame.sequence);
     let is_base = |item: &Item| matches!(item, Item::Base(_) | Item::Restart(_));
@@ -238,12 +237,12 @@ fn replay(log: &mut Log, frame: Frame, offset: usize, snapshot: Position) -> Res
 enum End {
     /// Only zeros follow.
     Clean,
-    /// A write was cut short by a crash.
+    /// A write was torn by a crash.
     Torn,
     Damaged(&'static str),
 }
 
-/// What it means that no frame `sequence` can be read at `offset`.
+/// Classifies the failure to read frame `sequence` at `offset`.
 fn judge(bytes: &[u8], offset: usize, why: Unreadable, sequence: u64, sector: usize) -> End {
     let rest = &bytes[offset..];
     let Some(used) = rest.iter().rposition(|byte| *byte != 0) else {
@@ -256,7 +255,7 @@ fn judge(bytes: &[u8], offset: usize, why: Unreadable, sequence: u64, sector: us
         Unreadable::Blank => End::Torn,
         Unreadable::Checksum(length) if frame::looks_torn(rest, offset, length, sector) => End::Torn,
         Unreadable::Checksum(_) => End::Damaged("frame checksum mismatch"),
-        // No more than a scrap of a length: nothing was written here to its end.
+        // Only part of a length field is present, so the write was incomplete.
         Unreadable::Length if used < frame::ALIGN_BYTES => End::Torn,
         Unreadable::Length => End::Damaged("invalid frame length"),
         Unreadable::Content => End::Damaged("a frame has invalid content"),

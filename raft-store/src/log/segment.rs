@@ -1,7 +1,8 @@
-//! Segment files: a header of one sector, then frames, then the zeros it was filled with when it was made.
+//! Segment files: a header of one sector, then frames, then the zeros that the file was filled with at creation.
 //!
-//! A segment is filled ahead, because overwriting allocated blocks costs one disk write where growing a file costs
-//! the file system's journal too: twice the rate of syncs. It gets its name only when it is taken into use.
+//! Segments are preallocated, because overwriting allocated blocks costs one disk write, while growing a file also
+//! writes the file system's journal. That doubles the sync rate. A segment gets its final name only when it is put into
+//! use.
 
 use std::sync::Arc;
 
@@ -17,25 +18,25 @@ pub(crate) const HEADER_BYTES: usize = SECTOR_BYTES;
 
 const MAGIC: &[u8; 8] = b"ISOPDLOG";
 
-/// Of the layout of segments and frames. A greater one is from a later release and is left alone.
+/// Version of the segment and frame layout. A file with a higher one is from a later release and is not modified.
 const FORMAT: u32 = 1;
 
-/// Zeros written at a time, and synced: whoever syncs something else on this disk waits for no more.
+/// Zeros written per sync, so that other syncs on this disk wait for no more than this.
 const FILL_BYTES: usize = 1 << 20;
 
 /// One file of the log.
 pub(crate) struct Segment {
     pub(crate) name: String,
     pub(crate) file: Arc<dyn DiskFile>,
-    /// Number of its first frame.
+    /// Sequence number of its first frame.
     pub(crate) first_sequence: u64,
     /// Its length in bytes.
     pub(crate) size_bytes: u64,
-    /// The greatest index of an entry in it; that of its base when there is none.
+    /// The highest entry index in it, or that of its base if it has no entries.
     pub(crate) last_index: u64,
 }
 
-/// What the header says.
+/// A segment's header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) member: MemberId,
@@ -44,18 +45,18 @@ pub(crate) struct Header {
     pub(crate) segment_bytes: u64,
 }
 
-/// The name of a segment; in the order of names, segments are in the order of the log.
+/// The file name of a segment; names sort in log order.
 pub(crate) fn name_of(first_sequence: u64) -> String {
     format!("log-{first_sequence:016x}.seg")
 }
 
-/// The first sequence number that a segment's name tells; `None` for other files.
+/// The first sequence number in a segment's name; `None` for other files.
 pub(crate) fn sequence_of(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".seg")?;
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?
 }
 
-/// Makes a file full of zeros, on the disk.
+/// Creates and syncs a zero-filled file.
 pub(crate) fn create_zeroed(
     disk: &dyn Disk,
     name: &str,
@@ -63,14 +64,14 @@ pub(crate) fn create_zeroed(
 ) -> Result<Arc<dyn DiskFile>, DiskError> {
     let file = disk.create(name)?;
     if let Err(error) = fill_zeros(&*file, 0, segment_bytes) {
-        // What there is of it takes the space that was missing. If removing fails too, the next attempt empties it.
+        // The partial file would use up scarce space. If removing it fails too, the next attempt truncates it.
         drop(disk.remove(name));
         return Err(error);
     }
     Ok(file)
 }
 
-/// Overwrites `from..to` with zeros, on the disk.
+/// Overwrites `from..to` with zeros, and syncs.
 pub(crate) fn fill_zeros(file: &dyn DiskFile, from: u64, to: u64) -> Result<(), DiskError> {
     let zeros = vec![0; FILL_BYTES];
     let mut at = from;
@@ -96,8 +97,8 @@ impl Header {
         bytes
     }
 
-    /// Reads the header of the segment that `path` names. Its layout is for ever, so that a later format is told from a
-    /// damaged number.
+    /// Decodes the header of the segment at `path`. The header's layout never changes, so that a later format can be
+    /// distinguished from a corrupt version number.
     pub(crate) fn decode(bytes: &[u8], path: std::path::PathBuf) -> Result<Self, OpenError> {
         let damaged = |reason| OpenError::Damaged { path: path.clone(), offset: 0, reason };
         let mut reader = Reader::new(bytes.strip_prefix(MAGIC).ok_or(damaged("it is not a log segment"))?);

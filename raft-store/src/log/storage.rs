@@ -1,4 +1,4 @@
-//! The log as the Raft library reads it.
+//! The Raft library's `Storage` trait, implemented for the log.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use super::{Log, Slot};
 use crate::disk::{Action, DiskError};
 use crate::snapshot_file::{self, Meta};
 
-/// Read from a segment at a time, when entries that are not in memory are wanted.
+/// Read size for entries that are not cached.
 const READ_BYTES: usize = 256 << 10;
 
 impl Storage for Log {
@@ -52,13 +52,13 @@ impl Storage for Log {
         Ok(self.last().index)
     }
 
-    /// Asked for only to catch up a member that needs more than the log has. Raft gets to know what it is of; the bytes
-    /// take another way.
+    /// Called only to catch up a member that needs more than the log has. Raft gets only the metadata; the bytes are
+    /// transferred separately.
     fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let has_part =
             |meta: &&Meta| meta.conf_state.voters.contains(&to) || meta.conf_state.learners.contains(&to);
-        // A member refuses a snapshot that does not know it.
-        // One from the time when it was the only voter would make it elect itself and overwrite what came since.
+        // A member rejects a snapshot whose configuration does not include it. One in which it is the only voter would
+        // make it elect itself and overwrite later entries.
         let is_safe = |meta: &&Meta| meta.conf_state.voters != [to];
         let newest = self.newest_snapshot.as_ref().filter(has_part).filter(is_safe);
         newest.map(snapshot_file::for_raft).ok_or_else(|| {
@@ -69,7 +69,7 @@ impl Storage for Log {
 }
 
 impl Log {
-    /// The entries `low..high`, or the first of them that have together at most `bytes_max`, but at least one.
+    /// The entries `low..high`, limited to `bytes_max` in total but at least one.
     pub(crate) fn read_entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<Entry>, DiskError> {
         assert!(
             low > self.base.index && high <= self.last().index + 1,
@@ -95,7 +95,7 @@ impl Log {
         Ok(entries)
     }
 
-    /// The entries of one frame from `first` on that are still what the log says.
+    /// The entries of one frame, from `first` on, that have not been replaced.
     fn read_frame(&self, slot: Slot, first: u64, chunk: &mut Chunk) -> Result<Vec<Entry>, DiskError> {
         let segment = self.segment(slot.segment);
         let frame = chunk.read(segment, slot)?.map_err(|_| {
@@ -115,7 +115,7 @@ impl Log {
     }
 }
 
-/// A part of a segment that was read at once: the next frame is mostly in it.
+/// A read-ahead buffer for a segment; it usually contains the next frame.
 #[derive(Default)]
 struct Chunk {
     segment: u64,

@@ -1,4 +1,4 @@
-//! Writing, reading back, crashing and damaging a log, on a disk in memory.
+//! Tests of writing, recovery, crashes and corruption of a log, on an in-memory disk.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -25,7 +25,7 @@ fn reopen(disk: &MemoryDisk, snapshot: Position) -> Result<Log, OpenError> {
     Ok(recovered.repair()?)
 }
 
-/// An entry whose data tells its index and term.
+/// An entry whose data encodes its index and term.
 fn entry(index: u64, term: u64, length: usize) -> Entry {
     let mut data = format!("{index}.{term}").into_bytes();
     data.resize(length, b'x');
@@ -151,7 +151,7 @@ fn a_crash_loses_nothing_that_was_synced_and_invents_nothing() {
                 }
             }
             disk = disk.crashed(random.random());
-            // What was not synced may be there: as far as it goes, it must be what was written.
+            // Unsynced entries may survive, but only as a prefix of what was written.
             let log = reopen(&disk, BASE).unwrap_or_else(|error| panic!("seed {seed}, life {life}: {error}"));
             let left = all(&log);
             assert!(left.len() >= durable, "seed {seed}: {} of {durable} synced entries", left.len());
@@ -168,7 +168,7 @@ fn a_crash_between_the_frames_of_entries_never_commits_what_they_replace() {
     let mut log = create(&whole);
     log.append(&(2..=7).map(old).collect::<Vec<_>>(), Some(&state(2, 2))).expect("the disk is well");
     sync(&mut log);
-    // A new leader replaces all after the second, and has committed most of it already.
+    // A new leader replaces all entries after the second, and has already committed most of them.
     let replacing: Vec<Entry> = (3..=12).map(new).collect();
     for change in 1.. {
         let disk = whole.copied();
@@ -194,7 +194,7 @@ fn entries_that_are_replaced_where_a_segment_begins_are_gone_when_those_before_a
         let mut log = create(&disk);
         let first: Vec<Entry> = (2..=1 + old).map(|index| entry(index, 2, 300)).collect();
         log.append(&first, Some(&state(2, 2))).expect("the disk is well");
-        // The new leader's entries begin further back, at times with a new segment.
+        // The new leader's entries start at an earlier index, sometimes with a new segment.
         let second: Vec<Entry> = (3..=40).map(|index| entry(index, 3, 300)).collect();
         log.append(&second, Some(&state(3, 30))).expect("the disk is well");
         sync(&mut log);
@@ -213,7 +213,7 @@ fn entries_that_are_replaced_from_before_a_segment_are_read_back_whichever_segme
     for (old, snapshot) in (3..30).flat_map(|old| (3..40).map(move |snapshot| (old, snapshot))) {
         let disk = MemoryDisk::default();
         let mut log = create(&disk);
-        // One by one, so that the first of the new leader's lies anywhere in a segment.
+        // One by one, so that the new leader's first entry can be anywhere in a segment.
         (2..=1 + old).for_each(|index| append(&mut log, &[entry(index, 2, 300)]));
         (3..=40).for_each(|index| append(&mut log, &[entry(index, 3, 300)]));
         sync(&mut log);
@@ -236,7 +236,7 @@ fn a_flipped_byte_is_an_error_that_names_the_place_or_loses_nothing() {
             let damaged = disk.copied();
             damaged.tamper(&name, |bytes| bytes[at] ^= 0x20);
             match reopen(&damaged, BASE) {
-                // Padding, and what was never used.
+                // Padding and unused space.
                 Ok(log) => assert_eq!(all(&log), entries, "{name} at {at}"),
                 Err(OpenError::Damaged { path, offset, .. }) => {
                     found += 1;
@@ -293,7 +293,7 @@ fn what_is_read_after_a_sync_that_failed_is_brought_to_the_disk() {
         disk.set_faults(Faults { sync_fails_at: Some(disk.syncs() + 1), ..Faults::default() });
         assert!(log.unsynced().expect("there is something").sync().is_err());
         drop(log);
-        // The process is started again; the power has not failed, so it sees what never got to the disk.
+        // The process restarts without a power failure, so it sees data that never reached the disk.
         let mut log = reopen(&disk, BASE).expect("it is whole");
         let seen = all(&log);
         assert_eq!(seen.len(), 3);
@@ -313,7 +313,7 @@ fn a_segment_that_was_written_to_after_a_kill_keeps_its_name() {
         let mut log = create(&disk);
         append(&mut log, &[entry(2, 2, 1_500), entry(3, 2, 1_500)]);
         sync(&mut log);
-        // Somewhere on the way to the next segment.
+        // Killed at some point while starting the next segment.
         disk.set_faults(Faults { killed_at: Some(disk.changes() + change), ..Faults::default() });
         drop(log.append(&[entry(4, 2, 1_500)], None));
         drop(log);
@@ -365,7 +365,7 @@ fn a_missing_segment_is_damage() {
             assert!(matches!(error, OpenError::Damaged { .. }), "{error:?}");
         }
     }
-    // Even the last one, when a snapshot or a commit index tells that it was there.
+    // Even the last one, if a snapshot or a commit index shows that it existed.
     let damaged = disk.copied();
     damaged.remove(names.last().expect("there is one")).expect("it is there");
     let error = reopen(&damaged, Position { index: 31, term: 2 }).err().expect("the snapshot goes further");

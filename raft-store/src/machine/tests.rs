@@ -1,4 +1,4 @@
-//! Tables over `apply`, and its equality with a naive model.
+//! Table tests of `apply`, and a comparison with a naive model.
 
 use std::collections::BTreeMap;
 
@@ -125,7 +125,7 @@ fn deletions_are_remembered_for_the_window_and_no_longer() {
     assert!(!unchanged(&machine, 5), "too old to know");
 }
 
-/// What the machine must be equal to: a plain map, and nothing clever.
+/// The reference model: a plain map.
 #[derive(Default)]
 struct Model {
     revision: u64,

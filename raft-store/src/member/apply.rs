@@ -1,4 +1,4 @@
-//! Committed entries become state.
+//! Applies committed entries to the state machine.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +13,7 @@ use crate::log::frame::Position;
 use crate::mutant::{self, Mutant};
 use crate::shared::Proposal;
 
-/// What some entries lead to, before anybody sees it.
+/// The results of applying entries, before they are published.
 #[derive(Default)]
 struct Effects {
     commits: Vec<Commit>,
@@ -21,14 +21,14 @@ struct Effects {
 }
 
 impl Member {
-    /// Applies committed entries in order, publishes the state they lead to, and answers those who proposed them.
+    /// Applies committed entries in order, publishes the resulting state, and responds to their proposers.
     pub(super) fn apply(&mut self, entries: Vec<Entry>) -> Result<(), DriverError> {
         if entries.is_empty() {
             return Ok(());
         }
         let mut effects = Effects::default();
         let applied = entries.iter().try_for_each(|entry| self.apply_entry(entry, &mut effects));
-        // Also when an entry ends this member's part: what came before it is committed.
+        // Publish even if an entry stops this member: the entries before it are committed.
         let Effects { commits, answers } = effects;
         self.shared.publish(commits, self.machine.snapshot(), answers, self.now);
         applied?;
@@ -40,12 +40,12 @@ impl Member {
     fn apply_entry(&mut self, entry: &Entry, effects: &mut Effects) -> Result<(), DriverError> {
         let position = Position { index: entry.index, term: entry.term };
         assert_eq!(position.index, self.applied.index + 1, "an entry was applied twice or skipped");
-        // What this member proposed itself need not be read back.
+        // This member's own proposals need not be decoded.
         let ours = self.proposals.take(position);
         match entry.entry_type {
             EntryType::EntryNormal => {
                 let ours = match ours {
-                    // The leader has it as another member's; it may be this one's from before it led.
+                    // A batch recorded as another member's may be this member's own, forwarded before it became leader.
                     None | Some(Batch::Foreign(_)) => self.forwards.take_writes(entry).or(ours),
                     own => own,
                 };

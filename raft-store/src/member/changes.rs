@@ -1,4 +1,4 @@
-//! Who takes part and who leads: what the leader decides, and what every member applies.
+//! Membership changes and leadership transfers: the leader's decisions, and their application on every member.
 
 use raft::eraftpb::Entry;
 use raft::{ProgressState, StateRole};
@@ -9,14 +9,14 @@ use crate::membership::{Contact, MemberId, Members, MembershipChange, Progress};
 use crate::transport::message::{self, ControlMessage, Origin, Reply, Request};
 use crate::wire::Reader;
 
-/// A learner may be promoted when it lacks no more than what comes in during a few round trips.
+/// Maximum lag, in entries, of a learner that may be promoted: about the writes of a few round trips.
 const BEHIND_MAX: u64 = 1_000;
 
-/// A member of which nothing came for this many election timeouts is not counted on: many heartbeats, and the longest that an election takes.
+/// A member is unresponsive after this many election timeouts without a message: many heartbeats, and the longest that
+/// an election takes.
 const SILENT_AFTER_TIMEOUTS: u32 = 3;
 
-/// What the entry of a change says: who asked for it, and the change. The data of the entry is for Raft and is not read
-/// back.
+/// The context of a membership entry: its origin and the change. The entry's data is for Raft and is not read back.
 fn context_of(origin: Origin, change: MembershipChange) -> Vec<u8> {
     let mut context = Vec::new();
     origin.put(&mut context);
@@ -24,7 +24,7 @@ fn context_of(origin: Origin, change: MembershipChange) -> Vec<u8> {
     context
 }
 
-/// The change that an entry of the log is about.
+/// Decodes the membership change in a log entry.
 pub(crate) fn change_of(entry: &Entry) -> Option<MembershipChange> {
     let mut reader = Reader::new(&entry.context);
     Origin::read(&mut reader)?;
@@ -33,12 +33,12 @@ pub(crate) fn change_of(entry: &Entry) -> Option<MembershipChange> {
 }
 
 impl Member {
-    /// What the leader does about a request; `None` when it is in the log and must be waited for.
+    /// Handles a request on the leader; `None` if it was appended to the log and must be awaited.
     pub(super) fn decide(&mut self, origin: Origin, request: &Request) -> Option<Reply> {
         match request {
             Request::Change(change) => self.decide_change(origin, *change),
             Request::Transfer(to) => Some(self.decide_transfer(*to)),
-            // Transactions take another way.
+            // Transactions are handled elsewhere.
             Request::Write(_) => Some(Reply::NotNow),
         }
     }
@@ -53,7 +53,7 @@ impl Member {
             return Some(reply);
         }
         if change == MembershipChange::Remove(self.id()) {
-            // The next leader is asked again.
+            // The request is retried on the next leader.
             return Some(match self.decide_transfer(None) {
                 Reply::Moving(_) => Reply::NotNow,
                 _ => Reply::QuorumAtRisk,
@@ -62,7 +62,7 @@ impl Member {
         self.enter_change(origin, change)
     }
 
-    /// Puts a change into the log.
+    /// Proposes a membership change.
     pub(super) fn enter_change(&mut self, origin: Origin, change: MembershipChange) -> Option<Reply> {
         match self.has_room(0) {
             Ok(true) => {}
@@ -72,7 +72,7 @@ impl Member {
         proposed.is_err().then_some(Reply::NotNow)
     }
 
-    /// What speaks against a change.
+    /// The immediate reply to a change that is redundant or not allowed.
     fn object_to(&self, change: MembershipChange) -> Option<Reply> {
         let member = change.member();
         let (is_voter, is_learner) = self.role_of(member);
@@ -102,7 +102,7 @@ impl Member {
         (self.conf_state.voters.contains(&member.0), self.conf_state.learners.contains(&member.0))
     }
 
-    /// Whether those of the voters after the change who answered lately are a majority.
+    /// Rejects the change unless a majority of the resulting voters has responded recently.
     pub(super) fn risk_of(&self, change: MembershipChange) -> Option<Reply> {
         let mut after = self.conf_state.clone();
         change.apply_to(&mut after);
@@ -115,7 +115,7 @@ impl Member {
         })
     }
 
-    /// Remembers that something came from a member; strangers are not counted.
+    /// Records that a message arrived from a member. Non-members are ignored.
     pub(super) fn note_heard(&mut self, from: MemberId) {
         let (is_voter, is_learner) = self.role_of(from);
         if is_voter || is_learner {
@@ -123,8 +123,8 @@ impl Member {
         }
     }
 
-    /// Raft's own mark of activity does not serve here: it is taken away once in an election timeout, until the next heartbeat
-    /// is answered.
+    /// Raft's own activity flag is unsuitable: it is cleared once per election timeout, until the next heartbeat
+    /// response.
     fn contact(&self, member: u64) -> Contact {
         let heard = self.heard_at.get(&MemberId(member));
         let silent_after = self.timing.election_timeout() * SILENT_AFTER_TIMEOUTS;
@@ -137,7 +137,7 @@ impl Member {
         }
     }
 
-    /// Whether it is known to have the log up to some place, and is not being sent a snapshot.
+    /// Whether the member has acknowledged part of the log and is not receiving a snapshot.
     fn has_answered(&self, member: MemberId) -> bool {
         let progress = self.node.raft.prs().get(member.0);
         progress.is_some_and(|known| known.matched > 0 && known.state != ProgressState::Snapshot)
@@ -148,7 +148,7 @@ impl Member {
         self.node.raft.raft_log.last_index().saturating_sub(matched)
     }
 
-    /// Begins to hand leadership over.
+    /// Starts a leadership transfer.
     pub(super) fn decide_transfer(&mut self, to: Option<MemberId>) -> Reply {
         let me = self.id();
         let Some(to) = to.or_else(|| self.most_advanced()) else { return Reply::NoOtherVoter };
@@ -163,7 +163,7 @@ impl Member {
         Reply::Moving(to)
     }
 
-    /// The other voter that answers and has most of the log; of equals, the one that was heard of last.
+    /// The other responsive voter with the longest log; on a tie, the one that responded last.
     fn most_advanced(&self) -> Option<MemberId> {
         let raft = &self.node.raft;
         let others = self.conf_state.voters.iter().filter(|id| **id != raft.id);
@@ -193,8 +193,8 @@ impl Member {
         Ok(())
     }
 
-    /// Tells those who want to know. What one voter alone may do, two may not: at once. The other way round it waits until
-    /// this member leads.
+    /// Publishes the new membership. The sole-voter shortcuts are disabled immediately, but enabled only once this
+    /// member is the leader.
     pub(super) fn members_changed(&mut self) {
         if !self.is_sole_voter() {
             self.shared.set_sole_voter(false);
@@ -208,7 +208,7 @@ impl Member {
         });
     }
 
-    /// What the leader knows of every member; nothing when this one does not lead.
+    /// Every member's replication progress; empty unless this member is the leader.
     pub(super) fn progress(&self) -> Vec<Progress> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {

@@ -1,4 +1,4 @@
-//! Space on the disk, and work on whole files: the next segment, snapshots, cutting the log behind them.
+//! Disk space, and work on whole files: preallocating segments, writing snapshots and truncating the log.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,25 +11,25 @@ use crate::error::DriverError;
 use crate::snapshot_file::{self, Meta};
 use crate::worker::{Job, Outcome};
 
-/// How long a full disk is left alone before it is asked for space again.
+/// Delay before retrying a full disk.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// For members that are a little behind, the log may grow to so many times the length at which it is cut.
+/// For slightly lagging members, the log may grow to this multiple of the snapshot threshold.
 const LOG_LENGTHS_MAX: u64 = 4;
 
-/// What is under way and what is due.
+/// Running and pending file jobs.
 pub(super) struct Compaction {
     jobs: Vec<Job>,
-    /// A job makes the next segment.
+    /// Whether a job is creating the next segment.
     preparing: bool,
-    /// A job writes a snapshot.
+    /// Whether a job is writing a snapshot.
     writing: bool,
     /// Jobs that lacked space are tried again at this time.
     retry_at: Duration,
     /// The last entry in the newest snapshot on disk.
     snapshot_index: u64,
     snapshot_after_bytes: u64,
-    /// Bytes ever written to the log when the newest snapshot was begun.
+    /// The log's `bytes_written` when the newest snapshot was started.
     snapshot_at: u64,
     /// The next snapshot is due however little the log has grown.
     is_requested: bool,
@@ -63,12 +63,12 @@ impl Compaction {
 }
 
 impl Member {
-    /// Work for another thread.
+    /// Jobs for the worker thread.
     pub(crate) fn take_jobs(&mut self) -> Vec<Job> {
         std::mem::take(&mut self.compaction.jobs)
     }
 
-    /// Whether the log has room for `bytes` of entries. While the disk is full it is asked for more once in a while.
+    /// Whether the log has space for `bytes` of entries. While the disk is full, allocation is retried periodically.
     pub(super) fn has_room(&mut self, bytes: usize) -> Result<bool, DriverError> {
         let log = self.node.mut_store();
         if !log.has_room(bytes) {
@@ -84,8 +84,7 @@ impl Member {
         Ok(true)
     }
 
-    /// Asks a full disk again when that is due, also if nobody writes: a member that says that it is full may be sent
-    /// nothing.
+    /// Retries a full disk when that is due, even without writes: a member that reports a full disk may be sent none.
     pub(super) fn look_for_space(&mut self) -> Result<(), DriverError> {
         if self.full_until.is_some_and(|until| self.now >= until) {
             self.has_room(self.node.store().segment_bytes() as usize)?;
@@ -100,7 +99,7 @@ impl Member {
         }
     }
 
-    /// Remembers that the disk is full; any other failure of it is final.
+    /// Records that the disk is full; any other disk error is fatal.
     pub(super) fn note_full(&mut self, error: DiskError) -> Result<(), DriverError> {
         if !error.is_full() {
             return Err(error.into());
@@ -113,7 +112,7 @@ impl Member {
         Ok(())
     }
 
-    /// Starts what is due.
+    /// Starts the jobs that are due.
     pub(super) fn plan_jobs(&mut self) {
         if self.now < self.compaction.retry_at {
             return;
@@ -136,7 +135,7 @@ impl Member {
         }
     }
 
-    /// Takes in how a job ended.
+    /// Handles a job's result.
     pub(super) fn job_done(&mut self, outcome: Outcome) -> Result<(), DriverError> {
         match outcome {
             Outcome::Segment(Ok(file)) => {
@@ -161,7 +160,7 @@ impl Member {
             Outcome::Received(read) => self.checked(*read),
             Outcome::Snapshot { written: Err(error), .. } => {
                 self.compaction.writing = false;
-                // Due again as soon as jobs are.
+                // Makes the snapshot due again as soon as jobs are retried.
                 self.compaction.snapshot_at = 0;
                 self.job_failed(error, "writing a snapshot")
             }
@@ -171,7 +170,7 @@ impl Member {
         }
     }
 
-    /// A job that lacked space is tried again later; any other failure of the disk is final.
+    /// A job that lacked space is retried later; any other disk error is fatal.
     pub(super) fn job_failed(&mut self, error: DiskError, what: &'static str) -> Result<(), DriverError> {
         if !error.is_full() {
             return Err(error.into());
@@ -185,28 +184,28 @@ impl Member {
         let index = meta.position.index;
         tracing::debug!(index, bytes, "snapshot written");
         if index < self.compaction.snapshot_index {
-            // One of another member has taken its place meanwhile.
+            // A snapshot from another member has superseded it meanwhile.
             self.compaction.jobs.push(Job::Remove { names: vec![snapshot_file::name_of(index)] });
             return;
         }
         self.snapshot_in_place(meta);
     }
 
-    /// There is a newer snapshot: what it replaces can go.
+    /// Records a newer snapshot, and removes the files that it replaces.
     pub(super) fn snapshot_in_place(&mut self, meta: Meta) {
         let index = meta.position.index;
         let keep_from = self.needed_by_others().map_or(index, |needed| needed.min(index));
         let old = std::mem::replace(&mut self.compaction.snapshot_index, index);
         let log = self.node.mut_store();
         log.set_newest_snapshot(meta);
-        // One that took the place of a damaged file has its name.
+        // A snapshot that replaced a damaged file has the same name.
         let mut names: Vec<String> = (old < index).then(|| snapshot_file::name_of(old)).into_iter().collect();
         names.extend(log.cut(keep_from));
         self.compaction.jobs.push(Job::Remove { names });
     }
 
-    /// The last entry before those that a member that answers will need, unless the log has grown too long for
-    /// waiting: then it is sent a snapshot.
+    /// The index after which responsive members still need entries. `None` if the log has grown too long to wait for
+    /// them; they then get a snapshot.
     fn needed_by_others(&self) -> Option<u64> {
         let (log, raft) = (self.node.store(), &self.node.raft);
         let long = self.compaction.snapshot_after_bytes.max(self.machine.data_bytes()) * LOG_LENGTHS_MAX;

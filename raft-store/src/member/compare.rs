@@ -1,5 +1,6 @@
-//! Members compare their states: the leader names an index and its sum there, each says its own, and whoever differs from
-//! most voters stops, so that it serves nothing wrong and its data is fetched again from the others.
+//! State hash comparison. The leader sends an index and its hash at that index, and each member replies with its own. A
+//! member that differs from the majority of voters stops, so that it serves no wrong data and can fetch the state
+//! again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,19 +15,19 @@ use crate::worker::Job;
 
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 
-/// How often everything in memory is counted anew.
+/// Interval for recomputing the hash of the in-memory state.
 const COUNT_EVERY: Duration = Duration::from_secs(60);
 
-/// Entries of which the sum is remembered: far more than members are apart that are not sent a snapshot.
+/// Number of recent hashes retained: far more than a member can lag without needing a snapshot.
 const SUMS_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub(super) struct StateHashes {
-    /// The sums after the last entries, by index.
+    /// The hashes after the most recent entries, by index.
     known: VecDeque<(u64, u64)>,
-    /// The leader's question that this member has not come to yet.
+    /// The leader's request for an index that this member has not applied yet.
     awaited: Option<(MemberId, u64)>,
-    /// The leader's last question, and the answers.
+    /// On the leader: the index of the last request, and the responses.
     asked: Option<(u64, BTreeMap<MemberId, u64>)>,
     compare_at: Duration,
     count_at: Duration,
@@ -39,7 +40,7 @@ impl StateHashes {
         self.known.get(place).map(|(_, sum)| *sum)
     }
 
-    /// The state after `index` has this sum.
+    /// Records the hash of the state after `index`.
     pub(super) fn note(&mut self, index: u64, sum: u64) {
         if self.known.back().is_some_and(|(last, _)| last + 1 != index) {
             self.known.clear();
@@ -51,14 +52,14 @@ impl StateHashes {
     }
 }
 
-/// The sum that more than half of the voters have, if so many are known to have one.
+/// The hash that a majority of the voters has reported, if any.
 fn majority(hashes: &BTreeMap<MemberId, u64>, voters: &[u64]) -> Option<u64> {
     let of_voters = || hashes.iter().filter(|(member, _)| voters.contains(&member.0)).map(|(_, sum)| *sum);
     of_voters().find(|sum| of_voters().filter(|other| other == sum).count() > voters.len() / 2)
 }
 
 impl Member {
-    /// Asks the others, and has the memory counted, once in a while.
+    /// Periodically requests the other members' hashes, and schedules the check of the in-memory state.
     pub(super) fn compare_hashes(&mut self) {
         if self.now >= self.hashes.count_at + COUNT_EVERY {
             self.hashes.count_at = self.now;
@@ -76,7 +77,7 @@ impl Member {
         others.into_iter().for_each(|to| self.post(to, ControlMessage::Compare { index, sum }));
     }
 
-    /// The leader wants to know this member's sum.
+    /// Handles the leader's request for this member's hash.
     pub(super) fn hash_requested(&mut self, leader: MemberId, index: u64) {
         if index > self.applied.index {
             self.hashes.awaited = Some((leader, index));
@@ -85,7 +86,7 @@ impl Member {
         }
     }
 
-    /// An entry was applied.
+    /// Records the hash after an entry was applied.
     pub(super) fn note_sum(&mut self) {
         let index = self.applied.index;
         self.hashes.note(index, self.machine.state_hash());
@@ -94,7 +95,7 @@ impl Member {
         }
     }
 
-    /// A member says its sum.
+    /// Handles a member's hash response.
     pub(super) fn compared(&mut self, from: MemberId, index: u64, sum: u64) -> Result<(), DriverError> {
         let me = self.id();
         let Some((asked, hashes)) = self.hashes.asked.as_mut().filter(|(asked, _)| *asked == index) else {
@@ -114,7 +115,7 @@ impl Member {
         if hashes.get(&me) == Some(&right) { Ok(()) } else { Err(self.diverged(index)) }
     }
 
-    /// The leader found that this member is the odd one.
+    /// Handles the leader's report that this member differs from the majority.
     pub(super) fn differs(&self, from: MemberId, index: u64) -> Result<(), DriverError> {
         if from.0 == self.node.raft.leader_id { Err(self.diverged(index)) } else { Ok(()) }
     }

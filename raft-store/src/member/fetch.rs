@@ -1,5 +1,5 @@
-//! The receiving side of a snapshot: chunk by chunk into a file, asked for again from where it broke off; checked as a
-//! whole; then it takes the place of state and log at once.
+//! The receiving side of a snapshot transfer. Chunks are written to a file, and an interrupted transfer resumes where
+//! it stopped. The complete file is verified, and then replaces the state and the log atomically.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use crate::snapshot_file::{self, Meta};
 use crate::transport::message::{ControlMessage, SnapshotId};
 use crate::worker::Job;
 
-/// A chunk that does not come is asked for again.
+/// Timeout after which a chunk is requested again.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 
-/// A sender that is silent for so long has forgotten it.
+/// The transfer is abandoned after the sender has been silent for this long.
 const GIVE_UP: Duration = Duration::from_secs(10);
 
-/// What is being received.
+/// A snapshot that is being received.
 pub(super) struct Incoming {
     from: MemberId,
     snapshot: SnapshotId,
@@ -32,18 +32,18 @@ pub(super) struct Incoming {
 }
 
 enum Stage {
-    /// So many bytes are in the file.
+    /// The file has this many bytes.
     Receiving(u64),
-    /// A job works on the file, which has so many bytes then.
+    /// A job is working on the file, which will then have this many bytes.
     Busy(u64),
-    /// It is whole, and waits for Raft to want it.
+    /// The snapshot is complete, and waits for Raft to accept it.
     Whole(Box<(Meta, Machine)>),
-    /// The log begins behind it.
+    /// The log has been restarted after the snapshot.
     Begun(Box<(Meta, Machine)>),
 }
 
 impl Member {
-    /// The leader has a snapshot for this member.
+    /// Handles the leader's snapshot offer.
     pub(super) fn offered(&mut self, from: MemberId, snapshot: SnapshotId) {
         let raft = &self.node.raft;
         if from.0 != raft.leader_id || raft.state != StateRole::Follower {
@@ -64,7 +64,7 @@ impl Member {
             Some(incoming) if incoming.snapshot == snapshot => {
                 (incoming.from, incoming.heard_at) = (from, now);
             }
-            // Its file is being written; the offer will come again.
+            // The file is being written; the offer will be repeated.
             Some(Incoming { stage: Stage::Busy(_) | Stage::Begun(_), .. }) => return,
             _ => {
                 tracing::info!(%from, index = snapshot.position.index, bytes = snapshot.bytes, "receiving a snapshot");
@@ -75,7 +75,7 @@ impl Member {
         self.want();
     }
 
-    /// Asks for the next chunk, or does what follows the last.
+    /// Requests the next chunk.
     fn want(&mut self) {
         let now = self.now;
         let Some(Incoming { from, snapshot, stage: Stage::Receiving(have), asked_at, .. }) =
@@ -100,10 +100,10 @@ impl Member {
         self.compaction.add(Job::WriteChunk { offset, bytes });
     }
 
-    /// A chunk is in the file.
+    /// Handles the result of writing a chunk.
     pub(super) fn chunk_written(&mut self, written: Result<(), DiskError>) -> Result<(), DriverError> {
         if let Err(error) = written {
-            // It begins again when it is offered again.
+            // The transfer restarts at the next offer.
             self.incoming = None;
             return self.job_failed(error, "receiving a snapshot");
         }
@@ -118,7 +118,7 @@ impl Member {
         Ok(())
     }
 
-    /// The whole file was read back.
+    /// Handles the result of verifying the complete file.
     pub(super) fn checked(&mut self, read: Result<(Meta, Machine), OpenError>) -> Result<(), DriverError> {
         let Some(incoming) = &mut self.incoming else { return Ok(()) };
         match read {
@@ -140,7 +140,7 @@ impl Member {
         }
     }
 
-    /// Asks again, gives up, and offers what is whole to Raft.
+    /// Retries or abandons a stalled transfer, and passes a complete snapshot to Raft.
     pub(super) fn tend_incoming(&mut self) {
         let now = self.now;
         let Some(incoming) = &self.incoming else { return };
@@ -154,7 +154,7 @@ impl Member {
                 }
                 self.hand_to_raft(&meta);
                 if self.node.snap().is_none() {
-                    // The log has come as far meanwhile.
+                    // The log has caught up meanwhile.
                     self.incoming = None;
                 }
             }
@@ -162,7 +162,7 @@ impl Member {
         }
     }
 
-    /// Raft only gets to know what the snapshot is of.
+    /// Passes only the snapshot's metadata to Raft.
     fn hand_to_raft(&mut self, meta: &Meta) {
         let raft = &self.node.raft;
         let mut message = Message {
@@ -178,7 +178,8 @@ impl Member {
         }
     }
 
-    /// Puts the snapshot that Raft accepted in the place of state and log. May be called again when the disk was full.
+    /// Replaces the state and the log with the snapshot that Raft accepted. May be called again after the disk was
+    /// full.
     pub(super) fn install(&mut self, wanted: &Snapshot, state: Option<&HardState>) -> Result<(), DiskError> {
         let incoming = self.incoming.take().expect("Raft gets only snapshots that are whole");
         let (meta, machine, begun) = match incoming.stage {
@@ -188,7 +189,8 @@ impl Member {
         };
         assert_eq!(meta.position.index, wanted.get_metadata().index, "Raft restored a different snapshot");
         let log = self.node.mut_store();
-        // From here on, opening the directory finds the log behind the received file, and completes this.
+        // After this, opening the directory finds a log that continues the received file, and completes the
+        // installation.
         let restarted = if begun { Ok(()) } else { log.restart(meta.position, state) };
         if let Err(error) = restarted {
             let stage = Stage::Whole(Box::new((meta, machine)));

@@ -1,9 +1,9 @@
-//! What this member asks of the leader: transactions, when another member leads, and changes of members and of
-//! leadership, also when it leads itself.
+//! This member's requests to the leader: transactions when another member leads, and membership changes and leadership
+//! transfers even when it leads itself.
 //!
-//! A question that is in the log is recognized there by its [`Origin`]: no answer has to come back, and the wait ends when
-//! it is applied *here*. A question was put to the leader of one term. As soon as an entry of a later term is applied, what
-//! was not in the log before it never will be: then it certainly did not happen, and may be asked anew.
+//! A request is recognized in the log by its [`Origin`], so no response is needed: the wait ends when it is applied
+//! *locally*. Each request is addressed to the leader of one term. Once an entry of a later term is applied, a request
+//! that was not in the log before it never will be, and can safely be retried.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,25 +22,25 @@ use crate::shared::{NoReply, Task};
 use crate::transport::message::{ControlMessage, Origin, Reply, Request};
 use crate::wire::Reader;
 
-/// A question without an answer is put again, under its number.
+/// Timeout after which a request is resent with the same number.
 const ASK_AGAIN: Duration = Duration::from_millis(150);
 
-/// A task that was not possible now is tried again after this.
+/// Delay before retrying a task that the leader could not perform yet.
 const TRY_AGAIN: Duration = Duration::from_millis(30);
 
-/// How long the next leader may take to show itself.
+/// Timeout for the target of a transfer to become the leader.
 const TAKE_OVER: Duration = Duration::from_secs(2);
 
 pub(super) struct Forwards {
     me: MemberId,
     run: u64,
-    /// The last number used.
+    /// The last request number used.
     number: u64,
-    /// Asked, and not answered.
+    /// Requests that await a response.
     sent: BTreeMap<u64, Sent>,
-    /// Tasks to be asked for, and when.
+    /// Tasks to send, and when each is due.
     tasks: VecDeque<(TaskSince, Duration)>,
-    /// Transfers that are under way, to whom, and until when.
+    /// Leadership transfers in progress, with target and deadline.
     moving: Vec<(TaskSince, MemberId, Duration)>,
 }
 
@@ -50,7 +50,7 @@ struct TaskSince {
 }
 
 struct Sent {
-    /// Of the leader it was put to.
+    /// The term of the leader that it was sent to.
     term: u64,
     at: Duration,
     since: Duration,
@@ -71,7 +71,7 @@ impl Forwards {
         self.tasks.push_back((TaskSince { task, since: now }, now));
     }
 
-    /// The transactions of an entry, when it is one that this member asked for.
+    /// The transactions of an entry, if this member forwarded them.
     pub(super) fn take_writes(&mut self, entry: &Entry) -> Option<Batch> {
         let number = self.number_of(entry)?;
         match self.sent.remove(&number)?.what {
@@ -80,7 +80,7 @@ impl Forwards {
         }
     }
 
-    /// The task that led to a change of members, when it is one of this member.
+    /// The task behind a membership entry, if it is this member's.
     pub(super) fn take_task(&mut self, entry: &Entry) -> Option<Task> {
         let number = self.number_of(entry)?;
         match self.sent.remove(&number)?.what {
@@ -107,7 +107,7 @@ impl Forwards {
         Origin { member: self.me, run: self.run, number: self.number }
     }
 
-    /// Below this, nothing waits for an answer.
+    /// All requests with a lower number have completed.
     fn answered(&self) -> u64 {
         self.sent.keys().next().copied().unwrap_or(self.number + 1)
     }
@@ -120,12 +120,12 @@ impl Forwards {
         !self.sent.is_empty()
     }
 
-    /// Nothing is asked and nothing is to be.
+    /// Whether no request is in flight or queued.
     fn is_idle(&self) -> bool {
         self.sent.is_empty() && self.tasks.is_empty() && self.moving.is_empty()
     }
 
-    /// The state jumped: whether what was asked for is in it, nobody knows.
+    /// A snapshot replaced the state, so the outcome of requests in flight is unknown.
     pub(super) fn jumped(&mut self) {
         std::mem::take(&mut self.sent).into_values().for_each(Sent::give_up);
     }
@@ -149,7 +149,7 @@ impl Sent {
 }
 
 impl Member {
-    /// Asks the leader for what waits here, and again for what it may not have heard.
+    /// Sends queued requests to the leader, and resends those that may have been lost.
     pub(super) fn forward(&mut self) {
         let raft = &self.node.raft;
         let (leader, leads) = (MemberId(raft.leader_id), raft.state == StateRole::Leader);
@@ -207,7 +207,7 @@ impl Member {
         self.post(leader, ControlMessage::Ask { term: self.node.raft.term, origin, answered, request });
     }
 
-    /// A question may have been lost on the way. The leader of the same term knows it when it was not.
+    /// Resends requests that may have been lost. The leader of the same term detects duplicates.
     fn ask_again(&mut self, leader: MemberId) {
         let (term, now) = (self.node.raft.term, self.now);
         let Forwards { me, run, sent, .. } = &mut self.forwards;
@@ -232,7 +232,7 @@ impl Member {
         old.into_iter().for_each(Sent::give_up);
     }
 
-    /// The leader's reply to a question of this member.
+    /// Handles the leader's reply to one of this member's requests.
     pub(super) fn told(&mut self, origin: Origin, reply: Reply) {
         if (origin.member, origin.run) != (self.forwards.me, self.forwards.run) {
             return;
@@ -255,7 +255,7 @@ impl Member {
         }
     }
 
-    /// Ends the wait of those who asked for another leader.
+    /// Completes leadership transfers that have succeeded or timed out.
     fn watch_transfers(&mut self) {
         let (leader, now) = (MemberId(self.node.raft.leader_id), self.now);
         let ended = self.forwards.moving.extract_if(.., |(_, to, until)| *to == leader || now > *until);
@@ -265,7 +265,8 @@ impl Member {
         }
     }
 
-    /// An entry of `term` was applied: what was asked of leaders of earlier terms and is not applied did not happen.
+    /// Called when an entry of `term` was applied. Retries unapplied requests of earlier terms, which can never take
+    /// effect.
     pub(super) fn superseded(&mut self, term: u64) {
         let term = term + u64::from(mutant::planted(Mutant::SupersededTooEarly));
         let old: Vec<Sent> =

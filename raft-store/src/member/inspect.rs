@@ -1,4 +1,4 @@
-//! What a simulation looks at inside a member, and what it decides there.
+//! Hooks with which a simulation inspects and controls a member.
 
 use bytes::Bytes;
 use raft::StateRole;
@@ -14,7 +14,7 @@ pub(crate) struct View {
     pub(crate) leads: bool,
     pub(crate) committed: u64,
     pub(crate) applied: Position,
-    /// What Raft knows already waits for space on the disk: the log lags behind it.
+    /// Whether entries that Raft has accepted are waiting for disk space, so that the log lags behind Raft.
     pub(crate) waits_for_space: bool,
 }
 
@@ -34,7 +34,7 @@ impl Member {
         self.node.store()
     }
 
-    /// A bit of a value flips in memory; `false` when there is no such key.
+    /// Flips a bit of a value in memory; `false` if there is no such key.
     pub(crate) fn flip(&mut self, key: &Bytes) -> bool {
         let is_there = self.machine.entries().any(|(known, _)| known == key);
         if is_there {
@@ -43,7 +43,7 @@ impl Member {
         is_there
     }
 
-    /// Whether memory is as it was written.
+    /// Whether the in-memory state matches its hash.
     pub(crate) fn is_sound(&self) -> bool {
         self.machine.is_sound()
     }
@@ -53,8 +53,8 @@ impl Member {
         self.node.raft.max_msg_size = 0;
     }
 
-    /// Raft draws the ticks until it campaigns from a generator of its own whenever it begins to count them anew; this puts
-    /// `draw` in its place. To be called before each tick.
+    /// Replaces the election timeout, which Raft takes from its own random generator at each reset, with one from
+    /// `draw`. Call it before each tick.
     pub(crate) fn draw_election_timeout(
         &mut self,
         kept: &mut usize,

@@ -1,7 +1,7 @@
-//! How an empty member is let in. It may have been another before: one that lost its disk has forgotten how it voted and
-//! what it acknowledged, and would break the promises that Raft relies on. So it is mute, and takes nothing in, until the
-//! leader lets it in as a learner: a voter is made one first, by an entry that the *others* commit. It begins in the
-//! leader's term, as one that has voted for that leader.
+//! Admission of an empty member. It may be a former member that lost its disk, and with it the votes and
+//! acknowledgements that Raft relies on. So it neither sends nor processes Raft messages until the leader admits it as
+//! a learner. A voter is first demoted, by an entry that the *other* members commit. The member starts in the leader's
+//! term, as if it had voted for that leader.
 
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ use crate::mutant::{self, Mutant};
 use crate::transport::message::ControlMessage;
 use crate::worker::Job;
 
-/// In the directory from before there is anything else in it until the member is let in.
+/// A marker file, created before any other and removed once the member is admitted.
 pub(crate) const JOINING_FILE: &str = "joining";
 
-/// How often it asks.
+/// Interval between admission requests.
 const KNOCK_EVERY: Duration = Duration::from_millis(100);
 
-/// Where a member is on its way in.
+/// A member's admission state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Joining {
-    /// It takes part, or has taken part.
+    /// It participates, or has participated.
     Joined,
-    /// It is mute, and asked at this time.
+    /// It is waiting for admission, and may send its next request at this time.
     Knocking(Duration),
-    /// It was let in; the directory still says otherwise.
+    /// It was admitted, but the marker file still exists.
     LetIn,
 }
 
@@ -36,12 +36,12 @@ impl Member {
         matches!(self.joining, Joining::Knocking(_)) && !mutant::planted(Mutant::EmptyMemberSpeaks)
     }
 
-    /// Tells this time that it asks to be let in from others.
+    /// Distinguishes this admission attempt from others.
     fn joins_as(&self) -> u64 {
         self.run.wrapping_add(self.begun_anew)
     }
 
-    /// Whoever speaks to this member may be the leader.
+    /// Requests admission from a member that sent a message, since that may be the leader.
     pub(super) fn knock(&mut self, at: MemberId) {
         if let Joining::Knocking(asked_at) = self.joining
             && self.now >= asked_at
@@ -51,7 +51,7 @@ impl Member {
         }
     }
 
-    /// An empty member asks to be let in.
+    /// Handles an empty member's admission request.
     pub(super) fn knocked(&mut self, member: MemberId, run: u64) {
         let raft = &self.node.raft;
         let settled = self.applied.term == raft.term && !raft.has_pending_conf();
@@ -60,7 +60,7 @@ impl Member {
         }
         let is_late = self.let_in.get(&member) == Some(&run);
         match self.role_of(member) {
-            // What it said before it was let in has come late.
+            // A delayed request from before its admission.
             (true, _) if is_late => {}
             (true, _) => {
                 let change = MembershipChange::AddLearner(member);
@@ -82,7 +82,7 @@ impl Member {
     fn let_in(&mut self, member: MemberId, run: u64) {
         self.forget_sending(member);
         if let Some(progress) = self.node.raft.mut_prs().get_mut(member.0) {
-            // It has nothing, whatever it had.
+            // Its log is empty, whatever it had acknowledged before.
             progress.matched = 0;
             progress.become_probe();
             progress.next_idx = 1;
@@ -91,33 +91,35 @@ impl Member {
         self.post(member, ControlMessage::Admitted { run, term: self.node.raft.term });
     }
 
-    /// The leader was told that this member has more than it has. A learner, and one that was just let in as one, asks it to
-    /// count anew: nobody relies on what it has. A voter has forgotten what others rely on.
+    /// Handles a leader that assumes a longer log than this member has. A learner, or a member admitted in this run,
+    /// requests admission again, since nothing relies on its log. Any other voter has lost acknowledged entries and
+    /// must stop.
     pub(super) fn begin_anew(&mut self) -> Result<bool, DriverError> {
         let (is_voter, _) = self.role_of(self.id());
         if is_voter && !self.was_let_in {
             return Err(DriverError::Forgot { dir: self.shared.dir.clone() });
         }
         self.ahead_since = None;
-        // Not to be taken for a late copy of the first time: the leader may have promoted it since.
+        // The new request must not look like a delayed copy of the first: the leader may have promoted this member
+        // since.
         self.begun_anew += 1;
         self.joining = Joining::Knocking(self.now);
         Ok(true)
     }
 
-    /// The leader lets this member in.
+    /// Handles the leader's admission of this member.
     pub(super) fn admitted(&mut self, leader: MemberId, run: u64, term: u64) {
         if self.is_mute() && run == self.joins_as() && term >= self.node.raft.term {
             tracing::info!(%leader, term, "admitted as a learner");
             self.node.raft.become_follower(term, leader.0);
-            // Whoever asks for its vote in this term or before comes too late.
+            // Prevents a vote for another candidate in this or an earlier term.
             self.node.raft.vote = leader.0;
             self.was_let_in = true;
             self.joining = if self.is_marked { Joining::LetIn } else { Joining::Joined };
         }
     }
 
-    /// When its term and vote are on the disk, the directory is as that of any member.
+    /// Removes the marker file once the term and vote are durable.
     pub(super) fn finish_joining(&mut self) {
         let written = self.node.store().unsynced().is_none() && self.unwritten.is_none();
         if self.joining == Joining::LetIn && written {

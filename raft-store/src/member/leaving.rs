@@ -1,4 +1,4 @@
-//! Leadership that this member gives away: because it is to stop, or because it cannot write.
+//! Leadership transfers that this member starts because it is shutting down or cannot write.
 
 use std::time::Duration;
 
@@ -7,20 +7,20 @@ use raft::StateRole;
 use super::Member;
 use crate::mutant::{self, Mutant};
 
-/// How long a member that is to stop waits for another one to take over.
+/// How long a stopping member waits for another one to take over.
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
 
-/// A leader with a full disk tries so seldom to let another one lead.
+/// Minimum interval between a leader's transfer attempts while its disk is full.
 const MOVE_AGAIN: Duration = Duration::from_secs(5);
 
 impl Member {
-    /// It is to stop.
+    /// Starts the shutdown.
     pub(super) fn leave(&mut self) {
         self.leave_by = Some(self.now + LEAVE_WITHIN);
     }
 
-    /// Whether it was asked to stop, and everything that could be finished is: another one leads and has committed what
-    /// a new leader begins with, for which this member may be needed, and what was handed in is answered.
+    /// Whether shutdown was requested and can proceed: another member leads and has committed its first entry, which
+    /// may need this member, and pending requests have completed; or the deadline has passed.
     pub(crate) fn is_stopping(&self) -> bool {
         self.leave_by.is_some_and(|leave_by| {
             let raft = &self.node.raft;
@@ -32,7 +32,7 @@ impl Member {
         })
     }
 
-    /// A leader that is to stop lets another one lead, when all that it was given is in the log.
+    /// A stopping leader transfers leadership once all queued proposals are in the log.
     pub(super) fn hand_over(&mut self) {
         let raft = &self.node.raft;
         let leads = raft.state == StateRole::Leader && raft.lead_transferee.is_none();
@@ -44,7 +44,7 @@ impl Member {
         }
     }
 
-    /// A leader that cannot write lets another one lead, which perhaps can.
+    /// A leader with a full disk transfers leadership to another member, which may have space.
     pub(super) fn move_to_where_space_is(&mut self) {
         let raft = &self.node.raft;
         let leads = raft.state == StateRole::Leader && raft.lead_transferee.is_none();

@@ -1,4 +1,4 @@
-//! What comes from other members and goes to them.
+//! Handling of incoming and outgoing messages.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::membership::MemberId;
 use crate::transport::message::ControlMessage;
 use crate::transport::{Body, Envelope};
 
-/// What only members say.
+/// Message types that imply that the sender considers itself a member.
 const TAKES_PART: [MessageType; 5] = [
     MessageType::MsgRequestVote,
     MessageType::MsgRequestPreVote,
@@ -20,11 +20,12 @@ const TAKES_PART: [MessageType; 5] = [
     MessageType::MsgReadIndex,
 ];
 
-/// So long a leader may be mistaken about what this member has.
+/// How long a leader may overestimate this member's log before the member acts on it.
 const AHEAD_FOR: Duration = Duration::from_secs(2);
 
-/// Leaves out what tells a member only how much is committed, when another message follows that tells it too: under load
-/// that is half of all. A member that may be sent two at a time is not waited for, so none is missed.
+/// Drops an append that carries only the commit index if a later append to the same member follows: under load, that is
+/// half of all messages. Two are queued together only for a member whose responses Raft does not wait for, so none is
+/// missed.
 pub(super) fn leave_out_repeated(envelopes: &mut Vec<Envelope>) {
     let mut told: Vec<u64> = Vec::new();
     let mut at = envelopes.len();
@@ -44,10 +45,10 @@ pub(super) fn leave_out_repeated(envelopes: &mut Vec<Envelope>) {
 }
 
 impl Member {
-    /// Takes in what another member sent. What was sent to somebody else is not read.
+    /// Handles a message from another member. Ignores one that is addressed to a different member.
     pub(super) fn receive(&mut self, envelope: Envelope) -> Result<(), DriverError> {
         let Envelope { to, from, body } = envelope;
-        // Raft must not be touched while it waits for something to be written; what matters is sent again.
+        // Raft must not be touched while a `Ready` is waiting to be written; important messages are retransmitted.
         if to != self.id() || self.unwritten.is_some() {
             return Ok(());
         }
@@ -84,7 +85,7 @@ impl Member {
                 return self.compared(from, index, sum);
             }
             Body::ControlMessage(ControlMessage::Differs { index }) => return self.differs(from, index),
-            // For those who are not let in yet.
+            // Relevant only before admission.
             Body::ControlMessage(ControlMessage::Admitted { .. }) => {}
         }
         Ok(())
@@ -106,8 +107,8 @@ impl Member {
         Ok(())
     }
 
-    /// Whether the leader believes that this member has more than it has. That may come late, from before it was let in
-    /// with an empty log; but a leader that goes on believing it was told so.
+    /// Whether the leader assumes a longer log than this member has. The heartbeat may be a delayed one from before
+    /// this member was admitted with an empty log; if it persists, the leader has received such an acknowledgement.
     fn is_ahead(&mut self, message: &Message) -> Result<bool, DriverError> {
         let raft = &self.node.raft;
         if message.msg_type != MessageType::MsgHeartbeat || message.term < raft.term {
@@ -123,8 +124,8 @@ impl Member {
         Ok(true)
     }
 
-    /// When two want to lead at the same moment, each would vote for itself, and both would wait for another timeout.
-    /// The one with the greater number goes first, unless its log is behind.
+    /// Breaks the tie between simultaneous candidates, which would each vote for themselves and wait for another
+    /// timeout. The one with the higher ID goes first, unless its log is behind.
     fn goes_first(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         let mine = (raft.raft_log.last_term(), raft.raft_log.last_index());
@@ -133,7 +134,7 @@ impl Member {
         peer_requests && message.from < raft.id && (message.log_term, message.index) <= mine
     }
 
-    /// A member that was removed may not have heard of it: nobody sends it entries any more.
+    /// Notifies a sender that is not a member. It may have missed its removal, since it receives no more entries.
     fn answer_stranger(&mut self, from: MemberId) {
         let knows_members = !self.conf_state.voters.is_empty();
         if knows_members && !self.takes_part(from) {
@@ -141,8 +142,8 @@ impl Member {
         }
     }
 
-    /// True only if the other one knows more than this member: one that was just added may know more than those who have
-    /// not heard of it.
+    /// Trusts the notification only if the sender has applied more than this member: a new member may be ahead of
+    /// members that have not applied its addition yet.
     fn told_not_a_member(&mut self, index: u64) -> Result<(), DriverError> {
         let member = self.id();
         if index > self.applied.index && self.takes_part(member) {
@@ -151,7 +152,7 @@ impl Member {
         Ok(())
     }
 
-    /// A member that knows the others and is none of them has no part any more.
+    /// Fails if the configuration is known and does not include this member.
     pub(super) fn check_membership(&self) -> Result<(), DriverError> {
         let member = self.id();
         if !self.conf_state.voters.is_empty() && !self.takes_part(member) {
@@ -164,12 +165,12 @@ impl Member {
         self.conf_state.voters.contains(&member.0) || self.conf_state.learners.contains(&member.0)
     }
 
-    /// Sends a message of our own.
+    /// Queues a control message.
     pub(super) fn post(&mut self, to: MemberId, note: ControlMessage) {
         self.outgoing.push(Envelope { to, from: self.id(), body: Body::ControlMessage(note) });
     }
 
-    /// Sends Raft's messages. A snapshot is only offered: its bytes are asked for in parts.
+    /// Queues Raft's messages. A snapshot is only offered: the receiver requests its bytes in chunks.
     pub(super) fn post_all(&mut self, messages: Vec<Message>) {
         for message in messages {
             if message.msg_type == MessageType::MsgSnapshot {

@@ -1,4 +1,4 @@
-//! What others get to see of a member.
+//! Publishes a member's state, leadership, progress and counters.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,21 +12,22 @@ use crate::machine::Machine;
 use crate::membership::{Leadership, MemberId};
 use crate::snapshot_file::Meta;
 
-/// How often it is told how far the members are.
+/// Interval for publishing the members' progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(50);
 
 impl Member {
-    /// Hands the state out. Nobody may be waiting any more.
+    /// Sends a copy of the state. The receiver may have been dropped.
     pub(super) fn copy_out(&self, reply: oneshot::Sender<(Meta, Machine)>) {
         let meta =
             Meta { cluster: self.cluster, position: self.applied, conf_state: self.conf_state.clone() };
         reply.send((meta, self.machine.clone())).ok();
     }
 
-    /// Tells who leads.
+    /// Publishes the current leadership.
     pub(super) fn observe_leadership(&mut self) {
         let raft = &self.node.raft;
-        // While something waits for space no letter is read, and the others may go on without this member.
+        // While a write is waiting for space, no messages are processed, and the others may continue without this
+        // member.
         let hears = self.unwritten.is_none() || self.is_sole_voter();
         let leader = (hears && raft.leader_id != raft::INVALID_ID).then_some(MemberId(raft.leader_id));
         // The first entry of its own term is applied, so everything committed before is too (Raft §8).
@@ -57,7 +58,7 @@ impl Member {
         counters.log_segments.store(log.segments as u64, Ordering::Relaxed);
     }
 
-    /// Tells how far the members are, once in a while.
+    /// Periodically publishes the members' progress.
     pub(super) fn tell_progress(&mut self) {
         if self.told_progress_at.is_none_or(|at| self.now >= at + PROGRESS_EVERY) {
             self.told_progress_at = Some(self.now);

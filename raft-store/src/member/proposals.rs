@@ -1,5 +1,5 @@
-//! Transactions on their way into the log: all that wait go into as few entries as they fit in, on the leader's own
-//! account or, through [`super::forwards`], by the leader.
+//! Batches queued transactions into as few log entries as possible. The leader appends them; a follower sends them to
+//! the leader through [`super::forwards`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,18 +14,18 @@ use crate::log::frame::Position;
 use crate::shared::Proposal;
 use crate::transport::message::Reply;
 
-/// Transactions are put into one entry up to this size, about, or an eighth of a segment; and entries into one sync up
-/// to four times that. More would only delay the first answers.
+/// Approximate maximum size of an entry (at most an eighth of a segment), and the entries of that size per sync. More
+/// would only delay the first responses.
 const ENTRY_BYTES: usize = 1 << 20;
 const ROUND_ENTRIES: usize = 4;
 
 /// How long a proposal waits for a leader to be known. An election takes a fraction of it.
 pub(super) const LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a proposal in the log may wait for its fate before its owner is told that it is unknown.
+/// How long a proposal in the log may wait for its outcome before the caller gets an unknown result.
 pub(super) const FATE_WAIT: Duration = Duration::from_secs(10);
 
-/// What was accepted and not answered.
+/// Accepted proposals that have no response yet.
 pub(super) struct Proposals {
     entry_bytes: usize,
     /// Not proposed yet.
@@ -34,7 +34,7 @@ pub(super) struct Proposals {
     pending: VecDeque<(Position, Batch)>,
 }
 
-/// Somebody here waits for it.
+/// A proposal of a local caller.
 pub(super) struct Waiting {
     pub(super) proposal: Proposal,
     pub(super) since: Duration,
@@ -42,9 +42,9 @@ pub(super) struct Waiting {
 
 /// The transactions of one entry.
 pub(super) enum Batch {
-    /// They were proposed here.
+    /// Proposed by local callers.
     Own(Vec<Waiting>),
-    /// They came from another member, or nobody waits for them any more.
+    /// Forwarded by another member, or abandoned by their callers.
     Foreign(Vec<Txn>),
 }
 
@@ -59,7 +59,7 @@ impl Proposals {
         self.waiting.push_back(Waiting { proposal, since });
     }
 
-    /// Takes back what certainly did not happen, to be proposed once more.
+    /// Requeues proposals that were certainly not applied.
     pub(super) fn take_back(&mut self, batch: Vec<Waiting>) {
         batch.into_iter().rev().for_each(|waiting| self.waiting.push_front(waiting));
     }
@@ -72,12 +72,12 @@ impl Proposals {
         !self.pending.is_empty()
     }
 
-    /// Answers everything that was not proposed yet.
+    /// Rejects everything that was not proposed yet.
     pub(super) fn refuse(&mut self, reason: impl Fn() -> ProposeError) {
         self.waiting.drain(..).for_each(|waiting| waiting.proposal.answer(Err(reason())));
     }
 
-    /// Answers what waits for longer than it should: for a leader, or for its fate.
+    /// Fails proposals that have waited too long for a leader or for their outcome.
     pub(super) fn refuse_old(&mut self, now: Duration) {
         while self.waiting.front().is_some_and(|oldest| now > oldest.since + LEADER_WAIT) {
             let oldest = self.waiting.pop_front();
@@ -106,13 +106,13 @@ impl Proposals {
         (!batch.is_empty()).then_some((batch, bytes))
     }
 
-    /// Bytes that are proposed before the disk is waited for.
+    /// Maximum bytes proposed per sync.
     pub(super) fn round_bytes(&self) -> usize {
         ROUND_ENTRIES * self.entry_bytes
     }
 
-    /// The batch of the entry at `position`, when this member proposed it. Batches whose entry was replaced by another
-    /// leader's did not happen, and wait again; so do those of earlier terms, which cannot follow it in a log (Raft §5.3).
+    /// The batch of the entry at `position`, if this member proposed it. Requeues batches whose entry was replaced by
+    /// another leader's, and those of earlier terms, which cannot follow it in a log (Raft §5.3).
     pub(super) fn take(&mut self, position: Position) -> Option<Batch> {
         let mut replaced = Vec::new();
         let mut found = None;
@@ -132,7 +132,7 @@ impl Proposals {
         found
     }
 
-    /// The state jumped to `index`: of what was to be in the log before, nobody knows what became of it.
+    /// A snapshot advanced the state to `index`, so the outcome of proposals up to there is unknown.
     pub(super) fn jumped(&mut self, index: u64) {
         self.pending.retain_mut(|(at, batch)| {
             if at.index <= index {
@@ -151,7 +151,7 @@ impl Proposals {
 }
 
 impl Batch {
-    /// The transactions, and who waits for them.
+    /// The transactions, and their waiting callers.
     pub(super) fn into_parts(self) -> (Vec<Txn>, Vec<Waiting>) {
         match self {
             Self::Own(mut batch) => {
@@ -162,7 +162,7 @@ impl Batch {
         }
     }
 
-    /// Tells those who wait that nobody knows.
+    /// Reports an unknown outcome to the waiting callers.
     fn give_up(&mut self) {
         let (txns, waiting) = std::mem::replace(self, Self::Foreign(Vec::new())).into_parts();
         waiting.into_iter().for_each(|waiting| waiting.proposal.answer(Err(ProposeError::Unknown)));
@@ -170,7 +170,7 @@ impl Batch {
     }
 }
 
-/// Those who waited, with what became of it.
+/// Pairs each proposal with its response.
 pub(super) fn answered(
     waiting: Vec<Waiting>,
     responses: Vec<TxnResponse>,
@@ -179,7 +179,7 @@ pub(super) fn answered(
 }
 
 impl Member {
-    /// Proposes what waits, when this member leads; else it is forwarded.
+    /// Proposes the queued transactions if this member is the leader; otherwise they are left for forwarding.
     pub(super) fn propose(&mut self) -> Result<(), DriverError> {
         if self.node.raft.state != StateRole::Leader {
             self.refuse_when_full();
@@ -192,7 +192,7 @@ impl Member {
         Ok(())
     }
 
-    /// Own and foreign batches in turn, as many as one sync should cover.
+    /// Proposes local and forwarded batches alternately, as many as one sync should cover.
     fn propose_round(&mut self) -> Result<(), DriverError> {
         let mut round = 0;
         while round < self.proposals.round_bytes() {
@@ -208,7 +208,7 @@ impl Member {
 
     /// Proposes the next batch of this member; returns its size.
     fn propose_own(&mut self, round: usize) -> Result<usize, DriverError> {
-        // While leadership is being handed over, it is for the next leader.
+        // During a leadership transfer, proposals are held for the next leader.
         if self.node.raft.lead_transferee.is_some() {
             return Ok(0);
         }
@@ -229,7 +229,7 @@ impl Member {
         Ok(bytes)
     }
 
-    /// Proposes the next batch that another member asked for; returns its size.
+    /// Proposes the next forwarded batch; returns its size.
     fn propose_asked(&mut self, round: usize) -> Result<usize, DriverError> {
         let Some(ForwardedProposal { origin, txns, data }) = self.peer_requests.next() else { return Ok(0) };
         let bytes = data.len();
@@ -246,7 +246,7 @@ impl Member {
         Ok(bytes)
     }
 
-    /// Hands an entry to Raft; `None` when it takes none while leadership is being handed over.
+    /// Proposes an entry to Raft; `None` if Raft drops it during a leadership transfer.
     fn append(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<Option<Position>, DriverError> {
         match self.node.propose(context, data) {
             Ok(()) => {

@@ -1,10 +1,11 @@
-//! Linearizable reads by ReadIndex (Raft thesis §6.4): a leader that a quorum still follows names its commit index, and
-//! the read waits until that is applied here. Reads that come while one question is under way share the next.
+//! Linearizable reads by ReadIndex (Raft thesis §6.4): a leader that a quorum still follows returns its commit index,
+//! and the read waits until that is applied locally. Reads that arrive while one request is in flight share the next.
 //!
-//! An answer is also a lease: whoever of the quorum answered votes for nobody else for an election timeout after it was
-//! *asked*, on its own clock, so until somewhat less has passed on this clock the leader may answer by itself. What breaks
-//! that reasoning: leadership that is handed over (votes are then given at once, so a term in which that was tried has no
-//! leases) and a voter that forgets by a restart whom it heard of (so it does not vote for an election timeout).
+//! A confirmed request is also a lease. Each member of the quorum votes for no other candidate for an election timeout
+//! after it *received the request*, by its own clock, so the leader may serve reads locally for slightly less than
+//! that. Two cases would break this: a leadership transfer (votes are then granted immediately, so a term in which one
+//! was attempted has no leases) and a voter that restarts and forgets its leader (so it does not vote for an election
+//! timeout).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,22 +20,22 @@ use crate::error::ReadError;
 use crate::mutant::{self, Mutant};
 use crate::shared::ReadRequest;
 
-/// The shortest election timeout, without the tick that may have begun before the question came, and with a margin for
-/// clocks of different speed.
+/// The shortest election timeout, minus the tick that may have started before the request arrived, with a margin for
+/// clock drift.
 const LEASE: Duration = Duration::from_millis((ELECTION_TICKS as u64 - 1) * TICK.as_millis() as u64 * 5 / 6);
 
-/// What a forced election says of itself.
+/// The message context of an election forced by a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// A question without an answer is asked again: the leader may be gone, or too new to answer. The earlier one stays
-/// open, because the leader may also just be far away.
+/// Timeout after which another request is sent: the leader may be gone, or too new to respond. The earlier request
+/// stays open, because the leader may just be far away.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// How long a read waits for a leader to confirm it.
 const WAIT: Duration = Duration::from_secs(5);
 
 pub(super) struct Reads {
-    /// Makes questions of this run differ from those of an earlier one, whose late answers must not count.
+    /// Distinguishes this run's requests from an earlier run's, whose late responses must not count.
     run: u64,
     asked_count: u64,
     waiting: Vec<Waiting>,
@@ -43,11 +44,11 @@ pub(super) struct Reads {
     /// Confirmed, and the index that must be applied.
     confirmed: VecDeque<(u64, Vec<Waiting>)>,
     lease: Option<Lease>,
-    /// In this term leadership was to be handed over.
+    /// The term in which a leadership transfer was attempted.
     leaseless_term: u64,
 }
 
-/// For so long nobody else leads.
+/// A period during which no other member can be the leader.
 #[derive(Debug, Clone, Copy)]
 struct Lease {
     term: u64,
@@ -62,7 +63,7 @@ struct Waiting {
 struct ReadIndexRequest {
     number: u64,
     at: Duration,
-    /// The term in which this member led when it asked.
+    /// This member's term, if it was the leader when it sent the request.
     led_term: Option<u64>,
     reads: Vec<Waiting>,
 }
@@ -84,7 +85,7 @@ impl Reads {
         self.waiting.push(Waiting { request, since });
     }
 
-    /// The context of the question to ask now, if any.
+    /// The context of the ReadIndex request to send now, if any.
     fn ask(&mut self, now: Duration, led_term: Option<u64>) -> Option<Vec<u8>> {
         let has_reads = !self.waiting.is_empty() || self.asked.iter().any(|asked| !asked.reads.is_empty());
         (has_reads && self.may_ask(now)).then(|| self.next_question(now, led_term))
@@ -94,7 +95,7 @@ impl Reads {
         self.asked.back().is_none_or(|last| now >= last.at + ASK_AGAIN)
     }
 
-    /// The context of a question that makes the lease longer, when it will end soon.
+    /// The context of a request that renews the lease, if that expires soon.
     fn renew(&mut self, now: Duration, led_term: Option<u64>) -> Option<Vec<u8>> {
         let lasts = self.lease.is_some_and(|lease| now + LEASE / 2 < lease.until);
         (!lasts && self.may_ask(now)).then(|| self.next_question(now, led_term))
@@ -110,7 +111,8 @@ impl Reads {
         context
     }
 
-    /// The question with this context was answered. That confirms every read that arrived before it was asked.
+    /// Handles the response to the request with this context. It confirms every read that arrived before the request
+    /// was sent.
     pub(super) fn confirm(&mut self, mut context: &[u8], index: u64) {
         let number = (context.len() == 16 && context.get_u64_le() == self.run).then(|| context.get_u64_le());
         if let Some(position) = self.asked.iter().position(|asked| Some(asked.number) == number) {
@@ -124,7 +126,7 @@ impl Reads {
         }
     }
 
-    /// Answers the reads whose index is applied.
+    /// Completes the reads whose index is applied.
     pub(super) fn answer(&mut self, applied: u64) {
         while self.confirmed.front().is_some_and(|(index, _)| *index <= applied) {
             let (_, reads) = self.confirmed.pop_front().unwrap_or_default();
@@ -132,12 +134,12 @@ impl Reads {
         }
     }
 
-    /// Until when the leader of `term` may answer by itself.
+    /// Until when the leader of `term` may serve reads locally.
     fn lease(&self, term: u64) -> Option<Duration> {
         self.lease.filter(|lease| lease.term == term && term != self.leaseless_term).map(|lease| lease.until)
     }
 
-    /// Answers reads that wait for longer than they should.
+    /// Fails unconfirmed reads that have timed out.
     pub(super) fn refuse_old(&mut self, now: Duration) {
         let old = |read: &mut Waiting| now > read.since + WAIT;
         for list in self.asked.iter_mut().map(|asked| &mut asked.reads).chain([&mut self.waiting]) {
@@ -146,7 +148,7 @@ impl Reads {
         self.asked.retain(|asked| now <= asked.at + WAIT);
     }
 
-    /// The same for those that are confirmed, on a member that cannot apply what they wait for.
+    /// Fails confirmed reads that have timed out, on a member that cannot apply their index.
     pub(super) fn refuse_unapplied(&mut self, now: Duration) {
         for (_, reads) in &mut self.confirmed {
             let old = reads.extract_if(.., |read| now > read.since + WAIT);
@@ -163,7 +165,7 @@ impl Reads {
 }
 
 impl Member {
-    /// Takes in a read: answers it at once where nobody else can have committed anything.
+    /// Accepts a read, and confirms it immediately if no other member can have committed anything.
     pub(super) fn read(&mut self, request: ReadRequest) {
         if self.shared.is_sole_voter() || mutant::planted(Mutant::ReadAnywhere) {
             request.answer(Ok(()));
@@ -176,12 +178,12 @@ impl Member {
         }
     }
 
-    /// Asks for linearizable reads that wait, when there is somebody to ask.
+    /// Sends a ReadIndex request for the waiting reads, if there is a leader.
     pub(super) fn ask_for_reads(&mut self) {
         let raft = &self.node.raft;
         let leads = raft.state == StateRole::Leader;
         let led_term = leads.then_some(raft.term);
-        // A leader that has nothing committed in its term yet would not answer.
+        // A leader that has committed nothing in its term yet would not respond.
         let ready = !leads || self.applied.term == raft.term;
         if raft.leader_id != raft::INVALID_ID && ready {
             let wanted = leads && self.shared.is_lease_wanted();
@@ -195,7 +197,7 @@ impl Member {
         self.reads.refuse_old(self.now);
     }
 
-    /// Answers another member's question without asking anybody, if this one may.
+    /// Responds to another member's ReadIndex request from the lease, if that is valid.
     pub(super) fn answer_from_lease(&mut self, question: &Message) -> bool {
         self.shared.want_lease();
         let holds = self.lease_until().is_some_and(|until| self.now < until);
@@ -215,28 +217,28 @@ impl Member {
         holds
     }
 
-    /// Until when this member may answer reads by itself, if it may.
+    /// Until when this member may serve reads locally, if it has a lease.
     pub(super) fn lease_until(&self) -> Option<Duration> {
         let raft = &self.node.raft;
         let leads = raft.state == StateRole::Leader && self.applied.term == raft.term;
         self.reads.lease(raft.term).filter(|_| leads && !self.is_sole_voter())
     }
 
-    /// From now on somebody else may lead at any moment of this term.
+    /// Disables leases for the rest of this term, since another member may become the leader at any time.
     pub(super) fn void_lease(&mut self) {
         let void = !mutant::planted(Mutant::LeaseInTransfer);
         self.reads.leaseless_term = if void { self.node.raft.term } else { 0 };
         self.shared.set_lease(Duration::ZERO);
     }
 
-    /// Readers may use the lease without asking the driver. Not while something that is committed cannot be applied:
-    /// the other members know of it already.
+    /// Lets readers use the lease without involving the driver, except while committed entries cannot be applied: other
+    /// members may already have exposed them.
     pub(super) fn publish_lease(&self) {
         let until = self.lease_until().filter(|_| self.unwritten.is_none());
         self.shared.set_lease(until.unwrap_or_default());
     }
 
-    /// Whether a vote may break a lease that was given before this member was restarted.
+    /// Whether a vote could break a lease that this member granted before its restart.
     pub(super) fn must_not_vote(&self, message: &Message) -> bool {
         let is_vote =
             matches!(message.msg_type, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);

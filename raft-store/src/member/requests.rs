@@ -1,6 +1,6 @@
-//! What other members ask of the leader. A question that comes twice must not happen twice: the leader remembers the
-//! numbers of its term. A question names the term, and nobody leads a term again after losing it, so what it
-//! remembers may be forgotten with the term.
+//! The leader's handling of other members' requests. To detect duplicates, the leader records the request numbers of
+//! its term. A request names its term, and no member leads a term again after losing it, so the record can be dropped
+//! with the term.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,16 +13,16 @@ use crate::membership::MemberId;
 use crate::mutant::{self, Mutant};
 use crate::transport::message::{ControlMessage, Origin, Reply, Request};
 
-/// Questions under way from one run of a member; it keeps to this.
+/// Maximum requests in flight from one run of a member; the sender enforces it.
 pub(super) const WINDOW: u64 = 1_024;
 
-/// Runs of members heard of in one term. Those that come after are not listened to.
+/// Maximum member runs tracked in one term. Requests from further runs are ignored.
 const RUNS_MAX: usize = 1_024;
 
-/// Transactions that wait to be proposed. More are dropped; they are asked for again.
+/// Capacity of the queue of forwarded transactions. Overflow is dropped, and the sender retries.
 const QUEUE_BYTES: usize = 64 << 20;
 
-/// The leader's memory of what it was asked.
+/// The leader's record of received requests.
 #[derive(Default)]
 pub(super) struct PeerRequests {
     term: u64,
@@ -31,29 +31,29 @@ pub(super) struct PeerRequests {
     queued_bytes: usize,
 }
 
-/// Transactions that another member wants in the log.
+/// Transactions forwarded by another member.
 pub(super) struct ForwardedProposal {
     pub(super) origin: Origin,
     pub(super) txns: Vec<Txn>,
     pub(super) data: Bytes,
 }
 
-/// The questions of one run of a member.
+/// The requests from one run of a member.
 #[derive(Default)]
 struct Run {
-    /// Those below were answered long ago.
+    /// Requests with a lower number have completed.
     floor: u64,
-    /// Those that came, with the reply if it is one that has to be told.
+    /// Received requests, each with its reply if it needs an explicit one.
     seen: BTreeMap<u64, Option<Reply>>,
 }
 
-/// Whether a question is new.
+/// Whether a request is new.
 #[derive(Debug, PartialEq, Eq)]
 enum Freshness {
     New,
-    /// It came before; this was the reply.
+    /// A duplicate, with the earlier reply.
     Again(Option<Reply>),
-    /// It is so late, or so early, that it cannot be told.
+    /// It is outside the tracked window, so a duplicate could not be detected.
     Ignored,
 }
 
@@ -84,7 +84,7 @@ impl PeerRequests {
         }
     }
 
-    /// What to say to a question when its term is over. Nothing, when it may be in the log.
+    /// The reply to a request whose term is over; `None` if the request may be in the log.
     fn recall(&self, term: u64, origin: Origin) -> Option<Reply> {
         if mutant::planted(Mutant::DeposedLeaderDenies) {
             return Some(Reply::NotNow);
@@ -99,7 +99,7 @@ impl PeerRequests {
         }
     }
 
-    /// Remembers what was replied.
+    /// Records the reply.
     fn replied(&mut self, origin: Origin, reply: Reply) {
         let run = self.runs.get_mut(&(origin.member, origin.run));
         if let Some(known) = run.and_then(|run| run.seen.get_mut(&origin.number)) {
@@ -130,14 +130,14 @@ impl PeerRequests {
 }
 
 impl Member {
-    /// Takes in a question of another member.
+    /// Handles another member's request.
     pub(super) fn asked(&mut self, term: u64, origin: Origin, answered: u64, request: Request) {
         let raft = &self.node.raft;
         if term > raft.term {
             return;
         }
         if raft.state != StateRole::Leader || raft.term != term {
-            // This member leads that term no longer, and never will again: what was not taken then never will be.
+            // This member will never lead that term again, so a request that it did not accept then is never applied.
             if let Some(reply) = self.peer_requests.recall(term, origin) {
                 self.post(origin.member, ControlMessage::Tell { origin, reply });
             }
@@ -153,7 +153,7 @@ impl Member {
                 }
             },
             Freshness::Again(Some(reply)) => self.post(origin.member, ControlMessage::Tell { origin, reply }),
-            // It is in the log, where its owner finds it.
+            // The request is in the log, where its sender will find it.
             Freshness::Again(None) | Freshness::Ignored => {}
         }
     }
@@ -163,7 +163,7 @@ impl Member {
             self.peer_requests.forget(origin);
             return;
         }
-        // What cannot be read here could be applied nowhere.
+        // Data that cannot be decoded here could not be applied on any member.
         match codec::decode(&data) {
             Some(txns) => self.peer_requests.push(ForwardedProposal { origin, txns, data }),
             None => {
@@ -172,13 +172,13 @@ impl Member {
         }
     }
 
-    /// Replies to a question, and remembers it.
+    /// Replies to a request, and records the reply.
     pub(super) fn tell(&mut self, origin: Origin, reply: Reply) {
         self.peer_requests.replied(origin, reply);
         self.post(origin.member, ControlMessage::Tell { origin, reply });
     }
 
-    /// What waits for a leader that this member is no longer was never proposed.
+    /// After losing leadership, rejects the queued requests, which were never proposed.
     pub(super) fn turn_away_asks(&mut self) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || raft.term != self.peer_requests.term {

@@ -1,5 +1,5 @@
-//! The sending side of a snapshot: the leader offers its newest file, the receiver pulls it, one chunk at a time and at
-//! its own pace, so that nobody else waits for it and nothing queues.
+//! The sending side of a snapshot transfer. The leader offers its newest file, and the receiver pulls one chunk at a
+//! time at its own pace, so that it delays no other member and nothing is queued.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use crate::snapshot_file;
 use crate::transport::message::{ControlMessage, SnapshotId};
 use crate::worker::Job;
 
-/// An offer that is not taken up is made again.
+/// Timeout after which an offer is repeated.
 const OFFER_AGAIN: Duration = Duration::from_millis(300);
 
-/// A receiver that is silent for so long has to be offered a newer one.
+/// The transfer is abandoned after the receiver has been silent for this long; it is then offered the newest snapshot.
 const GIVE_UP: Duration = Duration::from_secs(10);
 
-/// Receivers at a time; the others wait.
+/// Maximum concurrent receivers; the others wait.
 const RECEIVERS_MAX: usize = 4;
 
-/// What is being sent, by receiver.
+/// Snapshot transfers in progress, by receiver.
 #[derive(Default)]
 pub(super) struct Outgoing(BTreeMap<MemberId, Sending>);
 
@@ -37,19 +37,19 @@ struct Sending {
     file: Arc<dyn DiskFile>,
     offered_at: Duration,
     heard_at: Duration,
-    /// A job reads a chunk.
+    /// Whether a job is reading a chunk.
     reading: bool,
 }
 
 impl Outgoing {
-    /// Entries after this are needed by those who are just receiving what comes before.
+    /// The index of the oldest snapshot being sent; its receiver will need the entries after it.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.0.values().map(|sending| sending.snapshot.position.index).min()
     }
 }
 
 impl Member {
-    /// Raft wants a member to have a snapshot.
+    /// Offers a snapshot to a member, at Raft's request.
     pub(super) fn offer(&mut self, message: &Message) {
         let to = MemberId(message.to);
         let opened = match self.outgoing_snapshots.0.len() {
@@ -57,7 +57,7 @@ impl Member {
             _ => self.open_snapshot(message.get_snapshot().get_metadata()),
         };
         let Some((snapshot, file)) = opened else {
-            // Raft asks for it again after a while.
+            // Raft retries later.
             self.refused_snapshots.push(to);
             return;
         };
@@ -80,7 +80,7 @@ impl Member {
         }
     }
 
-    /// A receiver wants a chunk.
+    /// Handles a receiver's request for a chunk.
     pub(super) fn wanted(&mut self, from: MemberId, snapshot: SnapshotId, offset: u64) {
         let Some(sending) = self.outgoing_snapshots.0.get_mut(&from) else { return };
         if sending.snapshot != snapshot || offset >= snapshot.bytes {
@@ -92,7 +92,7 @@ impl Member {
         }
     }
 
-    /// A chunk was read.
+    /// Handles the result of reading a chunk.
     pub(super) fn chunk_read(
         &mut self,
         to: MemberId,
@@ -120,7 +120,7 @@ impl Member {
         }
     }
 
-    /// Offers again, and gives up.
+    /// Repeats offers and abandons stalled transfers.
     pub(super) fn tend_outgoing(&mut self) {
         for to in std::mem::take(&mut self.refused_snapshots) {
             self.node.report_snapshot(to.0, SnapshotStatus::Failure);

@@ -44,7 +44,7 @@ fn a_read_on_any_member_sees_every_acknowledged_write() {
     let leader = cluster.leader();
     for at in 0..3 {
         let written = cluster.put(leader, "/a", "value").expect("it commits").revision;
-        // Several at once share a question.
+        // Concurrent reads share a ReadIndex request.
         let mut reads = [cluster.nodes[at].confirm_read(), cluster.nodes[at].confirm_read()];
         for read in &mut reads {
             cluster.until("a confirmation", |_| read.poll()).expect("there is a leader");
@@ -84,7 +84,7 @@ fn a_deposed_leaders_write_happens_once_under_the_next_leader() {
     assert_eq!(answer.revision, Revision(4));
     cluster.everyone_agrees();
     assert_eq!(cluster.nodes[old].revision(), Revision(4), "once");
-    // And what was decided in the old term cannot land in the new one.
+    // A write that is conditional on the old term is not applied in the new one.
     let mut late = put("/a", "late");
     late.compares.push(Compare::Term(old_term));
     let leader = cluster.leader();
@@ -105,7 +105,7 @@ fn members_that_crash_all_at_once_come_back_with_what_was_acknowledged() {
                 let key = ["/a", "/b", "/c"][number % 3];
                 acknowledged = cluster.put(leader, key, "value").expect("it commits").revision;
             }
-            // Something under way that nobody has acknowledged.
+            // An unacknowledged write in flight.
             drop(cluster.nodes[leader].propose(put("/under-way", "value")));
             cluster.nodes[leader].step(cluster.now);
             for (at, node) in cluster.nodes.iter_mut().enumerate() {
@@ -145,7 +145,7 @@ fn two_that_want_to_lead_at_the_same_moment_do_not_stop_each_other() {
         let old = cluster.leader();
         cluster.everyone_agrees();
         cluster.nodes[old].cut_off = true;
-        // Both have waited exactly as long.
+        // Both have the same election timeout.
         for node in &mut cluster.nodes {
             node.member.node.raft.set_randomized_election_timeout(CAMPAIGN_TICKS.start);
         }

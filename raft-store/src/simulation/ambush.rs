@@ -1,6 +1,6 @@
-//! Faults in steps that hardly ever fall together when they are drawn one by one. After two of them a lease must not be
-//! trusted any more: leadership is handed over by a leader that will not hear of it, and a vote is asked of one who has just
-//! forgotten what it promised. The third is figure 8 of the Raft paper: most members have an entry, and it is not committed.
+//! Scripted fault sequences that random selection would hardly ever produce. Two invalidate a lease: a leadership
+//! transfer whose result the leader never receives, and a vote request to a member that has just restarted and
+//! forgotten its lease. The third is figure 8 of the Raft paper: a majority has an entry that is not committed.
 
 use rand::RngExt;
 
@@ -9,21 +9,21 @@ use super::faults::{Follow, Relief};
 use super::oracle::Check;
 use super::world::{Event, World};
 
-/// Clients only read for so long before the leader is cut off from one member: that has everything then, so that the
-/// others would elect it.
+/// Clients only read for this long before the leader is cut off from one member. That member then has the whole log, so
+/// the others would elect it.
 const LULL: Micros = 60_000;
 
-/// Figure 8 takes so long at most; a member that is cut off leads no longer after two election timeouts.
+/// Maximum duration of the figure 8 scenario; an isolated leader steps down within two election timeouts.
 const FIGURE: Micros = 2_000_000;
 
-/// How far figure 8 has come (Raft §5.4.2). The first leader is cut off with entries that nobody else has, and the second as
-/// soon as it leads. The first leads again and sends its old entries; before it can send one of its new term, nobody hears
-/// it any more. Then the second, whose last entry is newer than those, leads again.
+/// Progress of the figure 8 scenario (Raft §5.4.2). The first leader is cut off with entries that no other member has,
+/// and the second as soon as it is elected. The first leads again and sends its old entries, but is muted before it can
+/// send one of its new term. Then the second, whose last entry is newer than those, leads again.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Trap {
     first: usize,
     second: Option<usize>,
-    /// The last one that was led.
+    /// The last term that had a leader.
     term: u64,
 }
 
@@ -41,7 +41,7 @@ impl World {
                 self.cut_for(links, 300_000);
                 self.transfer_to(leader, other);
             }
-            // Most often, because its steps seldom fit.
+            // The most frequent choice, because its steps rarely line up.
             2..6 => {
                 self.lull = true;
                 self.at(self.now + LULL, Event::Follow(Follow::Part { leader, other }));
@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    /// Cuts off the first leader of figure 8, or the second after the `first`, until somebody else leads.
+    /// Cuts off the first leader of figure 8, or the second if `first` is set, until another member leads.
     fn isolate(&mut self, leader: usize, first: Option<usize>) {
         let Some(running) = &self.nodes[leader].running else { return };
         let term = running.member.view().term;
@@ -59,7 +59,7 @@ impl World {
         self.trap = Some(Trap { first: first.unwrap_or(leader), second, term });
     }
 
-    /// A member has acted, and nobody has heard of it.
+    /// Advances the figure 8 scenario after a member has stepped, before its messages are sent.
     pub(super) fn spring(&mut self, at: usize) {
         let Some(Trap { first, second, term }) = self.trap else { return };
         let view = self.nodes[at].running.as_ref().map(|running| running.member.view());
@@ -69,9 +69,9 @@ impl World {
         match second {
             None if at != first => self.isolate(at, Some(first)),
             Some(_) if at == first => {
-                // No term is later: it is over when the links are healed.
+                // No term exceeds this, so the scenario ends when the links are healed.
                 self.trap = Some(Trap { first, second, term: u64::MAX });
-                // About when the other has the first of the old entries.
+                // About when the other member has received the first of the old entries.
                 let then = self.now + self.random.random_range(400..1_600);
                 self.at(then, Event::Follow(Follow::Mute { at }));
             }
@@ -92,7 +92,7 @@ impl World {
             Follow::Kill { at } => self.crash_inside(at),
             Follow::Part { leader, other } => {
                 self.cut_for(vec![(leader, other), (other, leader)], 2_000_000);
-                // Shortly before `other` asks to be elected.
+                // Shortly before `other` starts an election.
                 let then = self.now + self.random.random_range(150_000..330_000);
                 self.at(then, Event::Follow(Follow::Forget { leader, other }));
             }
@@ -112,7 +112,7 @@ impl World {
         Ok(())
     }
 
-    /// Cuts links, given as places of the members, and no others.
+    /// Cuts exactly these links, given as member indexes.
     fn cut_for(&mut self, links: Vec<(usize, usize)>, long: Micros) {
         self.statistics.partitions += 1;
         self.cuts += 1;

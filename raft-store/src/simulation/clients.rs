@@ -1,4 +1,4 @@
-//! Clients that read and write a few keys on any member, one call at a time each, and remember what they were told.
+//! Clients that read and write a few keys on any member, one call at a time each, and record the responses.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -18,10 +18,10 @@ use crate::snapshot_file::Meta;
 use crate::state::{Revision, Snapshot};
 use crate::store::Store;
 
-/// A client that waits for longer gives up, and does not know.
+/// After this timeout a client gives up, with an unknown outcome.
 const PATIENCE: Micros = 7_000_000;
 
-/// What the store answers.
+/// The store's response.
 pub(super) enum Answer {
     Write(Result<TxnResponse, ProposeError>),
     Read(Result<Snapshot, ReadError>),
@@ -30,10 +30,10 @@ pub(super) enum Answer {
 
 type Waiting = Pin<Box<dyn Future<Output = Answer>>>;
 
-/// What a client asks for.
+/// A client's request.
 pub(super) enum Request {
     Read,
-    /// All of it, for a backup.
+    /// Reads the whole state, for a backup.
     Save,
     /// A transaction, and what it means for each of its keys.
     Write(Txn, Vec<(Bytes, Act)>),
@@ -48,30 +48,30 @@ impl Request {
     }
 }
 
-/// A call under way.
+/// A call in flight.
 struct Pending {
     request: Request,
-    /// `None` until the member takes it.
+    /// `None` until the call is submitted to the member.
     waiting: Option<Waiting>,
     begun: u64,
     deadline: Micros,
-    /// The greatest revision that anybody knew when it began.
+    /// The highest revision that any client had observed when the call began.
     floor: Revision,
 }
 
 pub(super) struct Client {
-    /// The member it talks to.
+    /// Index of the member that it uses.
     pub(super) at: usize,
     /// How its last call ended.
     pub(super) last: Option<Ended>,
-    /// What it just saved.
+    /// The backup that it just saved.
     pub(super) saved: Option<(Meta, Machine)>,
     pending: Option<Pending>,
-    /// What it last saw of each key.
+    /// The last observed value and revision of each key.
     seen: BTreeMap<Bytes, (Value, Revision)>,
 }
 
-/// What all clients were told.
+/// The recorded calls of all clients.
 #[derive(Default)]
 pub(super) struct Histories {
     pub(super) calls: BTreeMap<Bytes, Vec<Call>>,
@@ -103,7 +103,7 @@ impl Histories {
     }
 }
 
-/// Draws what to ask for.
+/// Generates a random request.
 pub(super) fn draw(
     client: &Client,
     keys: &[Bytes],
@@ -149,12 +149,12 @@ impl Client {
         self.pending.is_none()
     }
 
-    /// Forgets a call that no member has taken yet.
+    /// Cancels a call that has not been submitted yet.
     pub(super) fn turn_away(&mut self) -> bool {
         self.pending.take_if(|pending| pending.waiting.is_none()).is_some()
     }
 
-    /// Begins a call; the member takes it when it is polled.
+    /// Begins a call; it is submitted at the first poll.
     pub(super) fn begin(
         &mut self,
         request: Request,
@@ -167,7 +167,7 @@ impl Client {
         self.pending = Some(Pending { request, waiting: None, begun, deadline, floor: oracle.floor });
     }
 
-    /// Looks for the answer. Returns what became of the call when it ended.
+    /// Polls for the response. Returns the outcome once the call has ended.
     pub(super) fn poll(
         &mut self,
         store: &Store,
@@ -188,7 +188,7 @@ impl Client {
         Ok(self.last)
     }
 
-    /// Nobody will ever tell what became of the call.
+    /// Abandons the call, whose outcome stays unknown.
     pub(super) fn lost(&mut self, histories: &mut Histories) {
         let Some(Pending { request: Request::Write(_, acts), waiting, begun, .. }) = self.pending.take()
         else {
@@ -257,7 +257,7 @@ impl Client {
         Ok(ended)
     }
 
-    /// A linearizable read showed this state.
+    /// Checks and records the result of a linearizable read.
     fn saw(
         &mut self,
         state: &Snapshot,
@@ -284,7 +284,7 @@ impl Client {
         Ok(())
     }
 
-    /// A write was answered by the state machine.
+    /// Records the state machine's response to a write.
     fn wrote(
         &mut self,
         (txn, acts): (&Txn, &[(Bytes, Act)]),
@@ -312,7 +312,7 @@ impl Client {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ended {
     Done,
-    /// It did not happen.
+    /// It had no effect.
     Refused,
     Unknown,
 }
@@ -328,7 +328,7 @@ fn ask(store: Store, request: &Request) -> Waiting {
     }
 }
 
-/// As [`Store::save`], without writing it down.
+/// As [`Store::save`], without writing a file.
 async fn save(store: Store) -> Result<Box<(Meta, Machine)>, ReadError> {
     store.linearizable().await?;
     let copy = store.copy().ok_or(ReadError::Closed)?;

@@ -1,4 +1,4 @@
-//! How processes end, and what is owed to those who talk to them then.
+//! Process termination, and its guarantees to connected clients.
 
 use rand::RngExt;
 
@@ -9,14 +9,14 @@ use super::oracle::{Check, violation};
 use super::world::{Event, World};
 use crate::error::DriverError;
 
-/// A process that is asked to stop does so within this time.
+/// Deadline for a process to stop after a shutdown request.
 const STOPS_WITHIN: Micros = 1_500_000;
 
-/// Another one leads so long after a leader has stopped: sooner than anybody would have missed it.
+/// Deadline for a new leader after the old one has stopped: shorter than an election timeout.
 const LEADS_WITHIN: Micros = 150_000;
 
 impl World {
-    /// A process ended by itself, or was killed inside.
+    /// Handles a process that exited, or was killed during a disk operation.
     pub(super) fn ended(&mut self, at: usize, end: &End) -> Check {
         self.trace.note(self.now, &[13, at as u64], || format!("member {} ends: {end:?}", at + 1));
         let (power, down) = match end {
@@ -51,14 +51,14 @@ impl World {
         };
         self.nodes[at].faults.sync_fails_at = None;
         self.crash(at, power, down);
-        // What is on the disk may be as wrong as what was in memory.
+        // The data on disk may be as wrong as the data in memory.
         if matches!(end, End::Failed(DriverError::Diverged { .. } | DriverError::Forgot { .. })) {
             self.reseed(at);
         }
         Ok(())
     }
 
-    /// Calls under way on a member that is gone.
+    /// Abandons the calls in flight on a member that is gone.
     pub(super) fn disconnect(&mut self, at: usize) {
         for number in 0..self.clients.len() {
             let client = &mut self.clients[number];
@@ -73,11 +73,11 @@ impl World {
         self.watchers.iter_mut().filter(|watcher| watcher.at == at).for_each(|watcher| watcher.leave(at));
     }
 
-    /// All is well, and one leader after the other is asked to stop: it answers what it was given and lets another one
-    /// lead, so that nobody has to miss it first.
+    /// Stops one leader after another in a healthy cluster. Each must respond to its pending requests and transfer
+    /// leadership without an election timeout.
     pub(super) fn stop_in_turn(&mut self) -> Check {
         for _ in 0..3 {
-            // Of two, one alone elects nobody.
+            // With two voters, the remaining one cannot be elected alone.
             if self.members().voters.len() < 3 {
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! What goes wrong, when, and how it ends.
+//! Fault injection: the kinds of fault, their timing and their end.
 
 use rand::RngExt;
 
@@ -9,7 +9,7 @@ use super::world::{Event, World};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Another loss and delay of messages.
+    /// Message loss and delay change.
     Weather,
     /// Links are cut: one member off, both ways or one; two halves; a bridge; single links.
     Partition,
@@ -19,11 +19,11 @@ pub(super) enum Kind {
     Crash,
     /// A process is killed and is back at once.
     Restart,
-    /// A process is killed half-way through what it does to its disk.
+    /// A process is killed in the middle of its disk operations.
     CrashInside,
     /// A process is killed, and again while it catches up.
     Relapse,
-    /// A process is asked to stop.
+    /// A process is shut down gracefully.
     Stop,
     /// Power fails everywhere.
     Blackout,
@@ -37,7 +37,7 @@ pub(super) enum Kind {
     Operator,
     /// An operator moves leadership.
     Transfer,
-    /// A leader is cut off just when those who may elect another one are told to, or forget that there is one.
+    /// A scripted fault sequence against the leader; see `ambush`.
     Ambush,
     /// A bit of a file changes while the process is down.
     Damage,
@@ -48,7 +48,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// After these a member has to be sent everything again, or to be opened again.
+    /// After these, a member must be reseeded or reopened.
     pub(super) const LOSSES: [Self; 3] = [Self::Damage, Self::Flip, Self::Wipe];
 
     pub(super) const ALL: [Self; 18] = [
@@ -76,13 +76,13 @@ impl Kind {
 /// The second part of a fault.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Follow {
-    /// A process is killed inside.
+    /// A process is killed during a disk operation.
     Kill { at: usize },
-    /// A member and the leader hear nothing of each other any more.
+    /// A member and the leader are partitioned from each other.
     Part { leader: usize, other: usize },
-    /// The leader is cut off, and those who follow it are restarted, but for `other`.
+    /// The leader is cut off, and its followers except `other` are restarted.
     Forget { leader: usize, other: usize },
-    /// Nobody hears a member any more.
+    /// A member's outgoing links are cut.
     Mute { at: usize },
 }
 
@@ -103,7 +103,7 @@ pub(super) enum Relief {
 }
 
 impl World {
-    /// Something goes wrong.
+    /// Injects a random fault.
     pub(super) fn strike(&mut self) -> Check {
         let kind = self.profile.faults[self.random.random_range(0..self.profile.faults.len())];
         let at = self.random.random_range(0..self.nodes.len());
@@ -196,7 +196,7 @@ impl World {
                 2 => *b == one,
                 // Two halves.
                 3 => (*a <= count / 2) != (*b <= count / 2),
-                // A bridge: only `one` sees everybody.
+                // A bridge: only `one` reaches all members.
                 4 => *a != one && *b != one,
                 _ => (*a, *b) == (one, other),
             })

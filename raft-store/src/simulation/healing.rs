@@ -1,4 +1,4 @@
-//! After the faults: everybody agrees again, a write goes through, and what clients saw makes sense.
+//! Checks after the faults: the members converge, a write succeeds, and the clients' histories are consistent.
 
 use super::Micros;
 use super::clients::{Ended, Histories, Request};
@@ -10,10 +10,10 @@ use super::world::{Event, World};
 use crate::disk::memory::Faults;
 use crate::membership::MemberId;
 
-/// When the faults are over, everything must be well again within this time.
+/// Deadline for the cluster to recover after the faults end.
 const HEALED_WITHIN: Micros = 20_000_000;
 
-/// A bit that flipped in what nobody touches is found by counting all of it, once in a minute.
+/// A flipped bit in an untouched entry is found by the full hash check, which runs once a minute.
 const COUNTED_WITHIN: Micros = 70_000_000;
 
 impl World {
@@ -35,7 +35,7 @@ impl World {
         self.agree(deadline)
     }
 
-    /// The faults are over.
+    /// Ends all faults.
     pub(super) fn calm_down(&mut self) -> Check {
         self.trace.note(self.now, &[15], || "the faults are over".to_owned());
         self.stormy = false;
@@ -54,7 +54,7 @@ impl World {
         Ok(())
     }
 
-    /// Everybody agrees, and soon.
+    /// Requires the members to converge within the deadline.
     pub(super) fn agree_again(&mut self) -> Check {
         self.agree(self.now + HEALED_WITHIN)
     }
@@ -67,20 +67,20 @@ impl World {
         Ok(())
     }
 
-    /// The members that take part and can.
+    /// Indexes of the members in the current configuration.
     pub(super) fn live(&self) -> Vec<usize> {
         let members = self.members();
         (0..self.nodes.len()).filter(|at| members.contains(MemberId(self.nodes[*at].id))).collect()
     }
 
-    /// The place of who leads, as far as anybody knows.
+    /// Index of the leader with the highest term.
     pub(super) fn leader(&self) -> Option<usize> {
         let leads = (0..self.nodes.len()).filter(|at| self.nodes[*at].leads());
         let term = |at: &usize| self.nodes[*at].running.as_ref().map(|running| running.member.view().term);
         leads.max_by_key(term)
     }
 
-    /// One member leads, and all that are well have the same log and state.
+    /// Whether exactly one member leads, and all members have the same log and state.
     fn is_agreed(&self) -> bool {
         let mut views = Vec::new();
         for at in self.live() {
@@ -99,7 +99,7 @@ impl World {
         leaders == 1 && facts.len() == 1 && facts[0].2 == facts[0].3
     }
 
-    /// Calls until it is done.
+    /// Retries a call until it succeeds.
     pub(super) fn insist(
         &mut self,
         at: usize,
@@ -107,7 +107,7 @@ impl World {
         mut request: impl FnMut(&mut Histories, &Self) -> Request,
     ) -> Check {
         while self.now < deadline {
-            // A change of members that was still under way may have taken it out.
+            // A membership change that was still in flight may have removed it.
             if !self.live().contains(&at) {
                 return Ok(());
             }
@@ -135,7 +135,7 @@ impl World {
         self.nodes.iter().map(member).collect::<Vec<_>>().join("; ")
     }
 
-    /// What clients were told of each key could be, and what they were refused did not happen.
+    /// Checks that each key's history is linearizable, and that rejected writes had no effect.
     pub(super) fn check_histories(&self) -> Check {
         if let Some(number) =
             self.histories.refused.iter().find(|number| self.oracle.written.contains_key(number))

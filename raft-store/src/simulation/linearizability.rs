@@ -1,18 +1,18 @@
-//! Whether what clients saw of one key could have come from a key that does one thing at a time.
+//! Checks whether the clients' history of one key is linearizable.
 //!
-//! The search of Wing and Gong with Lowe's memory: try every call that may come next, go back when none fits, and
-//! never look twice at the same set of calls that led to the same value. A call whose outcome nobody knows may have
-//! happened at any time after it began, or never.
+//! Uses the search of Wing and Gong with Lowe's memoization: try every call that may come next, backtrack when none
+//! fits, and never revisit the same set of calls with the same value. A call with an unknown outcome may have taken
+//! effect at any time after it began, or never.
 
 use std::collections::HashSet;
 
-/// What a key holds: zero is nothing, every other number is a value that is written once.
+/// A key's value: zero means absent, and every other number is written only once.
 pub(super) type Value = u64;
 
-/// What was called.
+/// The operation of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Act {
-    /// With what it saw.
+    /// With the value that it returned.
     Read(Value),
     Write(Value),
     /// Only when the key holds `from`.
@@ -25,31 +25,31 @@ pub(super) enum Act {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     Done,
-    /// The key did not hold what the swap wanted.
+    /// The key did not hold the swap's expected value.
     Refused,
     Unknown,
 }
 
-/// One call of a client, with the moments between which it must have happened.
+/// One call of a client, with the interval in which it must have taken effect.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Call {
     pub(super) act: Act,
     pub(super) outcome: Outcome,
     pub(super) begun: u64,
-    /// `u64::MAX` when nobody knows the outcome.
+    /// `u64::MAX` if the outcome is unknown.
     pub(super) ended: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Linearizable,
-    /// With the place of the call that no order can explain.
+    /// With the index of the call that no order can explain.
     Impossible(usize),
     /// The search took too long.
     Undecided,
 }
 
-/// Steps of the search, at most.
+/// Maximum steps of the search.
 const STEPS_MAX: usize = 5_000_000;
 
 impl Call {
@@ -57,7 +57,8 @@ impl Call {
     fn apply(&self, value: Value) -> Option<Value> {
         match (self.act, self.outcome) {
             (Act::Read(seen), _) => (seen == value).then_some(value),
-            // When nobody knows, it is only of interest if it changed something: else it may as well never have happened.
+            // A write with an unknown outcome matters only if it changed the value; otherwise it may as well not have
+            // happened.
             (Act::Write(to), Outcome::Unknown) => (to != value).then_some(to),
             (Act::Write(to), _) => Some(to),
             (Act::Swap { from, to }, Outcome::Done | Outcome::Unknown) => (from == value).then_some(to),
@@ -66,7 +67,7 @@ impl Call {
     }
 }
 
-/// Judges the calls of one key, which held nothing at first.
+/// Checks the calls of one key, which is initially absent.
 pub(super) fn check(calls: &[Call]) -> Verdict {
     let places: Vec<usize> = (0..calls.len()).filter(|at| matters(calls, *at)).collect();
     let calls: Vec<Call> = places.iter().map(|at| calls[*at]).collect();
@@ -76,8 +77,8 @@ pub(super) fn check(calls: &[Call]) -> Verdict {
     }
 }
 
-/// Whether a call can explain another one. A write of unknown outcome whose value nobody ever saw explains nothing, but
-/// why a swap was refused; leaving it out spares the search all its possible places.
+/// Whether a call can explain another one. A write with an unknown outcome whose value was never observed can only
+/// explain a refused swap; omitting it shrinks the search.
 fn matters(calls: &[Call], at: usize) -> bool {
     let Call { act: Act::Write(to), outcome: Outcome::Unknown, .. } = calls[at] else { return true };
     calls.iter().any(|call| match call.act {
@@ -87,18 +88,18 @@ fn matters(calls: &[Call], at: usize) -> bool {
     })
 }
 
-/// The beginnings and ends of calls that are not placed yet, as a doubly linked list through `next` and `previous`.
-/// Place 0 is the head; the end is 0 again.
+/// The start and end points of calls that are not placed yet, as a circular doubly linked list through `next` and
+/// `previous`. Index 0 is the head.
 struct Search<'a> {
     calls: &'a [Call],
     points: Vec<Point>,
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// Place of the end of each call; zero for those without.
+    /// List index of each call's end; zero if it has none.
     ends: Vec<usize>,
     placed: Vec<u64>,
     seen: HashSet<(Vec<u64>, Value)>,
-    /// Calls placed, in order, with their place in the list and the value before.
+    /// The placed calls in order, each with its list index and the value before it.
     stack: Vec<(usize, Value)>,
     /// Calls with a known outcome that are not placed.
     left: usize,
@@ -119,7 +120,7 @@ impl<'a> Search<'a> {
                 order.push((*ended, Point { call, begins: false }));
             }
         }
-        // At the same moment beginnings come first: such calls may have overlapped.
+        // At equal times, starts come first: such calls may have overlapped.
         order.sort_by_key(|(at, point)| (*at, !point.begins));
         let head = Point { call: usize::MAX, begins: false };
         let points: Vec<Point> =
@@ -161,7 +162,7 @@ impl<'a> Search<'a> {
                 }
                 continue;
             }
-            // A call ended that could not be placed before: what was placed last was wrong.
+            // A call ended before it could be placed, so backtrack from the last placement.
             if place != 0 && self.stack.len() >= farthest.0 {
                 farthest = (self.stack.len(), point.call);
             }
@@ -172,7 +173,7 @@ impl<'a> Search<'a> {
         Verdict::Undecided
     }
 
-    /// Whether placing the call leads where the search has not been.
+    /// Whether placing the call leads to an unvisited state.
     fn is_new(&mut self, call: usize, after: Value) -> bool {
         let mut placed = self.placed.clone();
         placed[call / 64] |= 1 << (call % 64);
@@ -263,7 +264,7 @@ mod tests {
     #[test]
     fn histories_that_no_key_can_give_are_found_and_the_call_named() {
         let histories = [
-            // Nobody wrote it.
+            // A value that was never written.
             (vec![read(1, 1, 2)], 0),
             // Stale.
             (vec![write(1, 1, 2), write(2, 3, 4), read(1, 5, 6)], 2),
@@ -273,7 +274,8 @@ mod tests {
             (vec![write(1, 1, 9), write(2, 1, 9), read(1, 2, 3), read(2, 4, 5), read(1, 6, 7)], 4),
             // An acknowledged write is lost.
             (vec![write(1, 1, 2), read(0, 3, 4)], 1),
-            // A swap without its value, one that was refused though it had it, and one done twice.
+            // A swap that succeeded on the wrong value, one that was refused on the right value, and two that both
+            // succeeded.
             (vec![write(1, 1, 2), swap(2, 3, Outcome::Done, 3, 4)], 1),
             (vec![write(1, 1, 2), swap(1, 3, Outcome::Refused, 3, 4)], 1),
             (vec![write(1, 1, 2), swap(1, 2, Outcome::Done, 3, 9), swap(1, 3, Outcome::Done, 3, 10)], 1),

@@ -1,5 +1,6 @@
-//! Members that lose what they have: a directory is gone, a bit rots in a file or flips in memory. Whoever lost something is
-//! sent it again by the others, and votes again when somebody sees to it. One at a time, so that the others are enough.
+//! Data loss on a member: a removed directory, or a flipped bit in a file or in memory. The member fetches the data
+//! again from the others, and votes again once it is promoted. Only one member is affected at a time, so that the
+//! others suffice.
 
 use rand::RngExt;
 
@@ -9,16 +10,16 @@ use super::oracle::Check;
 use super::world::{Event, World};
 use crate::membership::{Founding, MemberId};
 
-/// How often somebody looks after them.
+/// Interval for checking on such members.
 const TEND_EVERY: Micros = 100_000;
 
 impl World {
-    /// Whether the others can do without this member.
+    /// Whether this member may lose its data now.
     fn may_lose(&self, at: usize) -> bool {
         self.nodes.len() >= 3 && self.lost.is_none() && self.nodes[at].running.is_some()
     }
 
-    /// A directory is removed.
+    /// Removes a member's directory.
     pub(super) fn wipe(&mut self, at: usize, down: Micros) {
         if self.may_lose(at) {
             self.crash(at, false, down);
@@ -28,7 +29,7 @@ impl World {
         }
     }
 
-    /// A bit rots in a file.
+    /// Flips a bit in a file.
     pub(super) fn damage(&mut self, at: usize, down: Micros) {
         if !self.may_lose(at) {
             return;
@@ -47,7 +48,8 @@ impl World {
         }
     }
 
-    /// A bit flips in memory. Nobody can know before the member does, so clients do not ask it until then.
+    /// Flips a bit in memory. Clients avoid the member until it detects that, since wrong reads are unavoidable before
+    /// then.
     pub(super) fn flip(&mut self, at: usize) {
         if !self.may_lose(at) {
             return;
@@ -64,7 +66,7 @@ impl World {
         }
     }
 
-    /// Somebody starts a member so that it is sent everything again.
+    /// Restarts a member so that it fetches all data again.
     pub(super) fn reseed(&mut self, at: usize) {
         self.trace.note(self.now, &[8, at as u64], || format!("member {} is to be re-seeded", at + 1));
         self.statistics.reseeded += 1;
@@ -80,19 +82,19 @@ impl World {
         self.oracle.forget(self.nodes[at].id);
     }
 
-    /// A directory could be opened.
+    /// Called after a directory was opened successfully.
     pub(super) fn opened(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if node.returning {
-            // From now on its directory says what it waits for.
+            // From now on the marker file in its directory records the pending admission.
             node.config.founding = Founding::Join;
         } else if self.lost == Some(at) {
-            // What rotted was of no use any more.
+            // The corrupt bytes were not in use.
             self.lost = None;
         }
     }
 
-    /// Promotes those who have learned everything again, and sees who is well.
+    /// Promotes learners that have caught up, and checks whether the affected member has recovered.
     pub(super) fn tend(&mut self) -> Check {
         self.at(self.now + TEND_EVERY, Event::Tend);
         if let Some(at) = self.lost {
@@ -102,7 +104,7 @@ impl World {
         let serving: Vec<usize> = (0..self.nodes.len())
             .filter(|at| self.nodes[*at].is_serving() && !self.nodes[*at].flipped)
             .collect();
-        // While faults happen, the operator of the run promotes whom it added.
+        // While faults are active, the simulated operator promotes the members that it added.
         let due = !self.stormy || !self.profile.faults.contains(&Kind::Operator);
         if let Some(learner) = learner.filter(|_| due && !serving.is_empty()) {
             let at = serving[self.random.random_range(0..serving.len())];
@@ -118,7 +120,7 @@ impl World {
         let votes = running.shared.members.borrow().voters.contains(&member);
         let knows_all = running.member.view().applied.index >= self.oracle.last_committed();
         if node.flipped && running.member.is_sound() {
-            // The state of another member has taken the place of its own.
+            // A snapshot from another member has replaced its state.
             let id = node.id;
             self.nodes[at].flipped = false;
             self.lost = None;
@@ -129,7 +131,7 @@ impl World {
         }
     }
 
-    /// Nothing is lost, and everybody who takes part votes.
+    /// Whether no member has lost data and there are no learners.
     pub(super) fn is_whole(&self) -> bool {
         self.lost.is_none() && self.members().learners.is_empty()
     }

@@ -1,10 +1,10 @@
-//! Faults planted in the store, each of which the seeds must find. `docs/simulation.md` has the table; after a change of
-//! the simulation, `ISOPOD_MUTANTS=1` with `--nocapture` prints its rows.
+//! Deliberate bugs in the store, each of which the seeds must find. `docs/simulation.md` has the table; after a change
+//! of the simulation, `ISOPOD_MUTANTS=1` with `--nocapture` prints its rows.
 
 use super::run;
 use crate::mutant::{Mutant, plant};
 
-/// Runs seeds with the fault until one finds it, which one of the first `within` must.
+/// Runs seeds with the bug enabled; one of the first `within` must find it.
 fn find(mutant: Mutant, within: u64) {
     let _planted = plant(mutant);
     let found = (0..within).find_map(|seed| Some((seed, run(seed, false).err()?)));

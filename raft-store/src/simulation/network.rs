@@ -1,5 +1,5 @@
-//! The network between members: every message may be lost, late, doubled, out of order or damaged, and links may be
-//! cut in one direction.
+//! The simulated network: any message may be lost, delayed, duplicated, reordered or corrupted, and links may be cut in
+//! one direction.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +9,13 @@ use rand::rngs::StdRng;
 
 use super::Micros;
 
-/// How bad the network is.
+/// The network's fault probabilities and delay.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Weather {
     pub(super) lost: f64,
     pub(super) doubled: f64,
     pub(super) damaged: f64,
-    /// Much later than the others.
+    /// Probability of a much longer delay.
     pub(super) late: f64,
     pub(super) delay: (Micros, Micros),
 }
@@ -24,7 +24,7 @@ impl Weather {
     pub(super) const FAIR: Self =
         Self { lost: 0.0, doubled: 0.0, damaged: 0.0, late: 0.0, delay: (100, 400) };
 
-    /// Anything from fair to hardly usable.
+    /// Random conditions, from perfect to barely usable.
     pub(super) fn draw(random: &mut StdRng) -> Self {
         let mut odds =
             |worst: f64| if random.random_bool(0.5) { 0.0 } else { random.random_range(0.0..worst) };
@@ -50,7 +50,7 @@ impl Network {
         self.cut = links.into_iter().collect();
     }
 
-    /// How long each copy of a message takes, and what arrives.
+    /// The delay and the content of each delivered copy of a message.
     pub(super) fn carry(
         &self,
         from: u64,

@@ -1,5 +1,5 @@
-//! One member with its disk, and the loop of the driver's thread as the simulation runs it: a turn up to a sync, the
-//! sync, what follows it.
+//! One member with its disk, and the driver's loop as the simulation runs it: a step up to a sync, the sync, and the
+//! work after it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,53 +28,53 @@ pub(super) struct Node {
     pub(super) config: Config,
     pub(super) disk: MemoryDisk,
     pub(super) running: Option<Running>,
-    /// How often it was started.
+    /// Number of starts.
     pub(super) life: u64,
-    /// Speed of its clock: parts in a million of the true one.
+    /// Speed of its clock, in parts per million of the true speed.
     speed: u64,
     pub(super) paused: bool,
-    /// It takes part, or is about to.
+    /// Whether it is a member, or is about to be.
     pub(super) joined: bool,
-    /// The others removed it, and it knows.
+    /// Whether it has learned of its removal.
     pub(super) removed: bool,
-    /// A bit of its memory flipped, and it does not know yet.
+    /// Whether a bit in its memory has flipped and is still undetected.
     pub(super) flipped: bool,
-    /// It lost what it had and is sent it again by the others.
+    /// Whether it lost its data and is fetching it from the others.
     pub(super) returning: bool,
     pub(super) faults: Faults,
 }
 
-/// A process that runs.
+/// A running process.
 pub(super) struct Running {
     pub(super) store: Store,
     pub(super) shared: Arc<Shared>,
     pub(super) member: Member,
-    /// The driver waits for the disk.
+    /// The sync that the driver is waiting for.
     pub(super) syncing: Option<Unsynced>,
-    /// What the second thread has to do.
+    /// The worker thread's queue.
     pub(super) jobs: VecDeque<Job>,
-    /// When the driver will look again.
+    /// When the driver next wakes up.
     pub(super) wake: Option<Micros>,
     opened: Micros,
     ticked: Duration,
     election_ticks: usize,
 }
 
-/// What a turn leaves to be done.
+/// The outputs of a turn.
 #[derive(Default)]
 pub(super) struct Effects {
     pub(super) envelopes: Vec<(Bytes, Envelope)>,
     pub(super) jobs: Vec<Job>,
-    /// The process was asked to stop, and has done all that it can before.
+    /// Whether the process has finished its graceful shutdown.
     pub(super) stops: bool,
 }
 
 /// Why a process ended.
 #[derive(Debug)]
 pub(super) enum End {
-    /// It was killed half-way through a change of the disk.
+    /// It was killed during a disk operation.
     Killed,
-    /// It was asked to.
+    /// It was shut down gracefully.
     Stopped,
     Failed(DriverError),
 }
@@ -128,7 +128,7 @@ impl Node {
         }
     }
 
-    /// The process is gone. With `power` lost, so is what was not synced.
+    /// Kills the process. With `power`, unsynced data may also be lost.
     pub(super) fn crash(&mut self, power: Option<u64>) {
         self.running = None;
         self.paused = false;
@@ -144,7 +144,7 @@ impl Node {
         self.disk.set_faults(self.faults.clone());
     }
 
-    /// Whether the change at which it is to be killed has come.
+    /// Whether the disk operation at which it is killed has been reached.
     fn was_killed(&self) -> bool {
         self.faults.killed_at.is_some_and(|at| self.disk.changes() >= at)
     }
@@ -153,7 +153,7 @@ impl Node {
         Duration::from_micros((now - opened) * self.speed / 1_000_000)
     }
 
-    /// Lets readers know the time.
+    /// Publishes the simulated time to readers.
     pub(super) fn tell_time(&self, now: Micros) {
         if let Some(running) = &self.running {
             let nanos = self.local(running.opened, now).as_nanos() as u64;
@@ -161,7 +161,7 @@ impl Node {
         }
     }
 
-    /// As the driver: take what waits, let the clock tick, let the member act.
+    /// One round of the driver: drains the inbox, ticks the clock and steps the member.
     pub(super) fn turn(&mut self, now: Micros, random: &mut StdRng) -> Result<Effects, End> {
         let Some(opened) = self.running.as_ref().map(|running| running.opened) else {
             return Ok(Effects::default());
@@ -183,7 +183,7 @@ impl Node {
         self.go_on(stepped)
     }
 
-    /// The disk has what the driver waits for, unless it fails.
+    /// Performs the sync that the driver is waiting for, which may fail.
     pub(super) fn synced(&mut self) -> Result<Effects, End> {
         let Some(running) = &mut self.running else { return Ok(Effects::default()) };
         let Some(written) = running.syncing.take() else { return Ok(Effects::default()) };
@@ -210,7 +210,7 @@ impl Node {
         Ok(Effects { envelopes, jobs, stops })
     }
 
-    /// Gives jobs to the second thread; whether it had none.
+    /// Queues jobs for the worker thread; returns whether it was idle.
     pub(super) fn give(&mut self, jobs: Vec<Job>) -> bool {
         let Some(running) = &mut self.running else { return false };
         let was_idle = running.jobs.is_empty();
@@ -218,7 +218,7 @@ impl Node {
         was_idle
     }
 
-    /// The second thread has done a job.
+    /// Runs the worker thread's next job.
     pub(super) fn work(&mut self) -> Result<(), End> {
         let Some(running) = &mut self.running else { return Ok(()) };
         let Some(job) = running.jobs.pop_front() else { return Ok(()) };
@@ -227,14 +227,14 @@ impl Node {
         if self.was_killed() { Err(End::Killed) } else { Ok(()) }
     }
 
-    /// Somebody asks the process to end.
+    /// Requests a graceful shutdown.
     pub(super) fn stop(&self) {
         if let Some(running) = &self.running {
             drop(running.shared.inbox.push(Input::Shutdown));
         }
     }
 
-    /// All files are gone; the process will wait for those of the others.
+    /// Removes all files; the process will fetch the data from the others.
     pub(super) fn empty(&mut self) {
         self.disk = MemoryDisk::default();
         self.config.founding = Founding::Join;
@@ -249,7 +249,7 @@ impl Node {
         }
     }
 
-    /// How long the driver sleeps when nothing comes in.
+    /// How long the driver sleeps without input.
     pub(super) fn sleep(&self, now: Micros) -> Micros {
         let Some(running) = &self.running else { return 0 };
         let tick = TICK.as_micros() as Micros;
@@ -269,7 +269,7 @@ impl Node {
         self.running.is_some() && !self.paused
     }
 
-    /// The process, when what it shows has to be right.
+    /// The running process, unless its memory is corrupt.
     pub(super) fn trusted(&self) -> Option<&Running> {
         self.running.as_ref().filter(|_| !self.flipped)
     }

@@ -1,4 +1,5 @@
-//! Somebody who adds, promotes and removes members and moves leadership, one step at a time, whatever else goes on.
+//! A simulated operator who adds, promotes and removes members and transfers leadership, one step at a time, during
+//! other faults.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -12,14 +13,14 @@ use crate::error::{MembershipError, TransferError};
 use crate::membership::{MemberId, Members, MembershipChange};
 use crate::store::Store;
 
-/// What the store answers.
+/// The store's response.
 #[derive(Debug)]
 enum Answer {
     Changed(Result<(), MembershipError>),
     Moved(Result<MemberId, TransferError>),
 }
 
-/// What is asked for.
+/// The operator's request.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Change(MembershipChange),
@@ -28,15 +29,15 @@ enum Step {
 
 #[derive(Default)]
 pub(super) struct Operator {
-    /// The member that is asked.
+    /// Index of the member that received the request.
     at: usize,
     waiting: Option<Pin<Box<dyn Future<Output = Answer>>>>,
-    /// Whose removal was asked for.
+    /// The members whose removal was requested.
     pub(super) removing: BTreeSet<u64>,
 }
 
 impl World {
-    /// Asks a member for the next step, unless the last one is still under way.
+    /// Sends a random step to a member, unless the previous one is still in flight.
     pub(super) fn operate(&mut self, at: usize, steps: Range<u32>) {
         if let Some(running) = &self.nodes[at].running
             && self.operator.waiting.is_none()
@@ -47,17 +48,17 @@ impl World {
         }
     }
 
-    /// Asks for a learner to vote.
+    /// Requests a learner's promotion.
     pub(super) fn promote(&mut self, at: usize, learner: MemberId) {
         self.ask(at, Step::Change(MembershipChange::Promote(learner)));
     }
 
-    /// Asks for a new member.
+    /// Requests the addition of a member.
     pub(super) fn add(&mut self, at: usize, newcomer: MemberId) {
         self.ask(at, Step::Change(MembershipChange::AddLearner(newcomer)));
     }
 
-    /// Asks for another leader.
+    /// Requests a leadership transfer.
     pub(super) fn transfer_to(&mut self, at: usize, other: usize) {
         let to = MemberId(self.nodes[other].id);
         self.ask(at, Step::Transfer(Some(to)));
@@ -85,7 +86,7 @@ impl World {
         self.wake(at, self.now);
     }
 
-    /// Mostly what makes sense next. The last of `steps` move leadership.
+    /// Picks a random step, usually a sensible one. The highest values of `steps` transfer leadership.
     fn draw_step(&mut self, members: &Members, steps: Range<u32>) -> Step {
         let random = &mut self.random;
         let newcomer = self.nodes.iter().find(|node| !node.joined).map(|node| MemberId(node.id));
@@ -96,7 +97,7 @@ impl World {
             0..4 if newcomer.is_some() => {
                 Step::Change(MembershipChange::AddLearner(newcomer.unwrap_or(anyone)))
             }
-            // Whoever was removed must not come back under its number.
+            // A removed member must not return with the same ID.
             4 | 5 => Step::Change(MembershipChange::Remove(anyone)),
             6 => Step::Transfer(Some(anyone)),
             _ => Step::Transfer(None),
@@ -113,14 +114,14 @@ impl World {
         }
     }
 
-    /// The member that was asked is gone.
+    /// Abandons the request to a member that is gone.
     pub(super) fn disconnect_operator(&mut self, at: usize) {
         if self.operator.at == at {
             self.operator.waiting = None;
         }
     }
 
-    /// Who takes part, as the member knows that has applied most.
+    /// The membership according to the member that has applied the most.
     pub(super) fn members(&self) -> Members {
         let running = self.nodes.iter().filter_map(|node| node.running.as_ref());
         let newest = running.max_by_key(|running| running.member.view().applied.index);

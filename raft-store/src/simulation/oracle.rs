@@ -1,4 +1,4 @@
-//! What must always hold, checked after every step of every member.
+//! The invariants, checked after every step of every member.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -18,13 +18,13 @@ use crate::snapshot_file::Meta;
 use crate::state::{KeyRange, Revision, Snapshot};
 use crate::watch::{Event, WatchEnd};
 
-/// What should not have happened.
+/// A violated invariant.
 #[derive(Debug)]
 pub(super) struct Violation(pub(super) String);
 
 pub(super) type Check = Result<(), Violation>;
 
-/// Returns a violation, in words.
+/// Returns a violation with a formatted message.
 macro_rules! violation {
     ($($words:tt)*) => { return Err($crate::simulation::oracle::Violation(format!($($words)*))) };
 }
@@ -33,26 +33,26 @@ pub(super) use violation;
 /// An entry of the log: its term and a digest of its content.
 type Slot = (u64, u64);
 
-/// Everything that was ever seen, of all members together.
+/// All observations of all members.
 #[derive(Default)]
 pub(super) struct Oracle {
-    /// Term → who led it.
+    /// Term → its leader.
     leaders: BTreeMap<u64, u64>,
-    /// Member and term → whom it voted for.
+    /// Member and term → its vote.
     votes: BTreeMap<(u64, u64), u64>,
-    /// Member → the newest term it told others.
+    /// Member → the highest term that it has sent.
     terms: BTreeMap<u64, u64>,
     /// Index and term → digest of the entry, and the term before it.
     entries: HashMap<(u64, u64), (u64, u64)>,
-    /// Index of the entry before all those that this looks at.
+    /// Index of the entry before the first one that is checked.
     base: u64,
     /// Entries known to be committed, from the one after `base` on.
     committed: Vec<Slot>,
     /// Index → revision and digest of the state after it.
     states: BTreeMap<u64, (Revision, u64)>,
-    /// Revision → what changed.
+    /// Revision → its events.
     pub(super) events: BTreeMap<Revision, Vec<Arc<Event>>>,
-    /// Revision → what was acknowledged to have been put at it.
+    /// Revision → the puts acknowledged at it.
     acknowledged: BTreeMap<Revision, Vec<Op>>,
     /// Number in a value → the revision that wrote it.
     pub(super) written: HashMap<u64, Revision>,
@@ -61,7 +61,7 @@ pub(super) struct Oracle {
     mirrors: BTreeMap<u64, Mirror>,
 }
 
-/// What one process showed last.
+/// The last observed state of one process.
 struct Mirror {
     life: u64,
     view: View,
@@ -83,7 +83,7 @@ impl Oracle {
         Self { base, ..Self::default() }
     }
 
-    /// A member lost what it had: it may not know what it promised. Those who rely on it must not.
+    /// Drops the votes and terms of a member that lost its data, which cannot be held to them.
     pub(super) fn forget(&mut self, id: u64) {
         self.votes.retain(|(member, _), _| *member != id);
         self.terms.remove(&id);
@@ -100,7 +100,7 @@ impl Oracle {
         self.leaders.len() as u64
     }
 
-    /// Looks at a member after it did something.
+    /// Checks a member after a step.
     pub(super) fn observe(&mut self, node: &Node) -> Check {
         let Some(running) = &node.running else { return Ok(()) };
         let view = running.member.view();
@@ -119,16 +119,16 @@ impl Oracle {
         Ok(())
     }
 
-    /// A process that was just started.
+    /// The initial mirror of a process that was just started.
     fn first_look(&self, node: &Node, running: &Running, view: View) -> Result<Mirror, Violation> {
         let floor = running.shared.history.sizes().floor;
         let audit = subscribe(running, floor)?;
-        // What was committed before it came back is looked at again.
+        // Entries committed before the restart are checked again.
         let view = View { committed: running.member.log().first_index().expect("it has one") - 1, ..view };
         Ok(Mirror { life: node.life, view, revision: floor, base: 0, slots: Vec::new(), audit })
     }
 
-    /// Election safety, and that nothing goes back.
+    /// Election safety, and that term, commit index and applied index never decrease.
     fn check_roles(&mut self, id: u64, view: &View, before: &View) -> Check {
         if view.term < before.term
             || view.committed < before.committed
@@ -148,7 +148,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Looks at a message that leaves a member: what it promises must outlive the process.
+    /// Checks an outgoing message: its term and vote must survive a restart.
     pub(super) fn sent(&mut self, message: &Message) -> Check {
         let Message { from, to, term, reject, .. } = *message;
         match message.msg_type {
@@ -158,7 +158,7 @@ impl Oracle {
             _ => {}
         }
         let newest = self.terms.entry(from).or_insert(term);
-        // Questions that a member passes on have no term.
+        // Requests that a member forwards have no term.
         if term != 0 && term < *newest {
             violation!("member {from} went back from term {newest} to {term}");
         }
@@ -293,7 +293,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A backup is the state that the members had after the entry that it says.
+    /// Checks that a backup equals the members' state after its last entry.
     pub(super) fn check_saved(&self, meta: &Meta, machine: &Machine) -> Check {
         let saved = state_of(&machine.snapshot(), &Members::of(&meta.conf_state));
         match self.states.get(&meta.position.index) {
@@ -328,7 +328,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A transaction was acknowledged with this revision; it was its own if the transaction puts something.
+    /// Records a transaction acknowledged at `revision`, which is its own revision if it has a put.
     pub(super) fn acknowledge(&mut self, txn: &Txn, revision: Revision) -> Check {
         self.floor = self.floor.max(revision);
         let puts = txn.ops.iter().filter(|op| matches!(op, Op::Put(..))).cloned().collect::<Vec<_>>();
@@ -340,7 +340,7 @@ impl Oracle {
         self.events.get(&revision).map_or(Ok(()), |events| self.check_acknowledged(revision, events))
     }
 
-    /// What was acknowledged at this revision happened at it.
+    /// Checks that the puts acknowledged at this revision are among its events.
     fn check_acknowledged(&self, revision: Revision, events: &[Arc<Event>]) -> Check {
         let happened = |op: &Op| {
             let event = events.iter().find(|event| event.key == op.key());
@@ -381,7 +381,7 @@ fn subscribe(running: &Running, floor: Revision) -> Result<Cursor, Violation> {
     audit.map_err(|end| Violation(format!("there is no watch from the floor {floor}: {end}")))
 }
 
-/// What members that have applied the same agree on.
+/// The state that must be equal on members with the same applied index.
 fn state_of(state: &Snapshot, members: &Members) -> (Revision, u64) {
     (state.revision, digest(digest_of(state), format!("{members:?}").as_bytes()))
 }

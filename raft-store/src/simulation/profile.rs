@@ -1,5 +1,5 @@
-//! How a seed's run is set up. Not every run has every fault: what is rare among all of them together is common with
-//! a few.
+//! The configuration of one seed's run. Each run has a subset of the faults: an interaction that is rare with all of
+//! them is common with a few.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -17,35 +17,35 @@ pub(super) struct Profile {
     pub(super) clients: usize,
     pub(super) watchers: usize,
     pub(super) keys: usize,
-    /// Length of values, at most.
+    /// Maximum padding of values, in bytes.
     pub(super) padding: usize,
-    /// Between two calls of a client, at most.
+    /// Maximum time between two calls of a client.
     pub(super) think: Micros,
-    /// How long faults happen.
+    /// Duration of the fault phase.
     pub(super) chaos: Micros,
-    /// Between two faults, about.
+    /// Approximate time between two faults.
     pub(super) between: Micros,
     pub(super) faults: Vec<Kind>,
     pub(super) weather: Weather,
     /// A leader sends a message for each entry.
     pub(super) one_by_one: bool,
-    /// Of a sync.
+    /// Minimum and maximum duration of a sync.
     pub(super) sync: (Micros, Micros),
-    /// Clocks differ by so much, in parts of a million.
+    /// Maximum clock drift, in parts per million.
     pub(super) drift: u64,
     pub(super) history_events_max: usize,
     pub(super) history_window: Duration,
     pub(super) snapshot_after_bytes: u64,
-    /// Calls of a hundred that read.
+    /// Percentage of calls that are reads.
     pub(super) reads: u32,
     pub(super) ending: Ending,
 }
 
-/// What happens when the faults are over, but for healing.
+/// The final scenario of a run, apart from healing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
     Nothing,
-    /// Leaders are asked to stop.
+    /// Leaders are shut down gracefully.
     Stopped,
     /// Instead of healing, one member begins a new cluster.
     Recovered,
@@ -60,7 +60,7 @@ impl Profile {
         if faults.is_empty() {
             faults.push(Kind::Crash);
         }
-        // Until a member that lost something is fed again, taking another one away could leave no quorum.
+        // Until a member that lost data has caught up, removing another one could break the quorum.
         if faults.contains(&Kind::Operator) {
             faults.retain(|kind| !Kind::LOSSES.contains(kind));
         }
@@ -96,7 +96,7 @@ impl Profile {
         }
     }
 
-    /// Many reads while leadership moves and those who vote forget: what a lease must survive.
+    /// Tests leases: many reads while leadership moves and voters restart.
     fn about_leases(self, random: &mut StdRng) -> Self {
         Self {
             members: 3,
@@ -114,7 +114,7 @@ impl Profile {
         }
     }
 
-    /// Few things go wrong, each at the worst moment.
+    /// Few faults, each at the worst moment.
     fn about_ambushes(self, random: &mut StdRng) -> Self {
         Self {
             between: random.random_range(700_000..1_200_000),
@@ -126,8 +126,7 @@ impl Profile {
         }
     }
 
-    /// Large writes, slow syncs, members that have much to catch up with and are killed while they do: what a crash
-    /// leaves at the end of a log.
+    /// Tests torn log tails: large writes, slow syncs, and members that are killed while they catch up.
     fn about_tails(self, random: &mut StdRng) -> Self {
         let sync = random.random_range(500..4_000);
         Self {
@@ -146,7 +145,7 @@ impl Profile {
         }
     }
 
-    /// Members that lose what they had, now and then while others are away.
+    /// Members lose their data, sometimes while others are unavailable.
     fn about_losses(self, random: &mut StdRng) -> Self {
         Self {
             members: [3, 3, 5][random.random_range(0..3)],

@@ -1,6 +1,6 @@
-//! What is left of a cluster: one member that is made the only one of a new cluster because most others are lost, or a
-//! backup that a new one is made from. Nothing that was acknowledged to be there may be missing, nobody who knew the old
-//! cluster may take the new one for it, and it grows to any size.
+//! Disaster recovery: a new cluster is created from one surviving member or from a backup. No acknowledged data that
+//! the source had may be missing, clients of the old cluster must not mistake the new one for it, and it must grow to
+//! any size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,14 +23,14 @@ use crate::state::{Entry, KeyRange, Snapshot};
 
 const SECOND_CLUSTER: ClusterId = ClusterId(6);
 
-/// The new cluster has all its members within this time.
+/// Deadline for the new cluster to have all its members.
 const GROWN_WITHIN: Micros = 20_000_000;
 
-/// A file outside of all directories.
+/// A file outside any member's directory.
 const BACKUP_FILE: &str = "backup";
 
 impl World {
-    /// In the middle of it all most members are lost for good, and one that is left is made the only one.
+    /// Loses the majority permanently in mid-run, and recovers from one surviving member.
     pub(super) fn recover(&mut self) -> Check {
         self.calm_down()?;
         let knows = |at: &usize| {
@@ -56,7 +56,7 @@ impl World {
             Ok(saved) => saved,
             Err(error) => violation!("nothing is recovered from member {}: {error}", at + 1),
         };
-        // Of what was not synced, the power may have taken some.
+        // A power failure may have lost some unsynced entries.
         let names = self.nodes[at].disk.names();
         let base = names.iter().filter_map(|name| snapshot_file::index_of(name)).max();
         self.begin_second_life(at, base.unwrap_or(last), &saved)?;
@@ -64,7 +64,7 @@ impl World {
         self.grow(at)
     }
 
-    /// A new cluster is made from a backup.
+    /// Creates a new cluster from a backup.
     pub(super) fn restore(&mut self) -> Check {
         let Some((meta, machine)) = self.saved.take() else { return Ok(()) };
         let at = self.random.random_range(0..self.nodes.len());
@@ -87,7 +87,7 @@ impl World {
         self.grow(at)
     }
 
-    /// The others are gone, and what they sent is still under way.
+    /// Starts the new cluster while the old members' messages are still in flight.
     fn begin_second_life(&mut self, at: usize, base: u64, saved: &Saved) -> Check {
         self.statistics.second_lives += 1;
         let newest = self.oracle.events.keys().last().copied().unwrap_or_default();
@@ -118,7 +118,7 @@ impl World {
         self.insist(at, self.now + GROWN_WITHIN, |_, _| Request::Read)
     }
 
-    /// Everything that the member had is there, or what the `later` entries of its log have made of it.
+    /// Checks that the member's data survived, apart from changes by the `later` entries of its log.
     fn check_kept(&self, at: usize, before: &Snapshot, later: u64) -> Check {
         let Some(running) = &self.nodes[at].running else { violation!("member {} ended", at + 1) };
         let (revision, before, after) =

@@ -1,11 +1,11 @@
-//! Seeds that must hold.
+//! Runs the simulation over many seeds.
 
 use super::*;
 
-/// Seeds of all tests together, unless `ISOPOD_SEEDS` says how many.
+/// Total number of seeds, unless `ISOPOD_SEEDS` is set.
 const SEEDS: u64 = 1_000;
 
-/// The seeds are dealt to so many tests, which may run at once.
+/// The seeds are split among this many tests, which may run in parallel.
 const PARTS: u64 = 4;
 
 fn number(variable: &str) -> Option<u64> {
@@ -13,7 +13,7 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, and is {text}")))
 }
 
-/// Runs every seed of a part; all that failed are told at once.
+/// Runs every seed of a part, and reports all failures together.
 fn run_part(part: u64) {
     let seeds = number("ISOPOD_SEEDS").unwrap_or(SEEDS);
     let failed: Vec<String> =
@@ -41,7 +41,7 @@ fn a_cluster_keeps_its_promises_in_the_fourth_part_of_the_seeds() {
     run_part(3);
 }
 
-/// Also the way to replay one: `ISOPOD_SEED=17` prints what happens.
+/// Also replays a seed: `ISOPOD_SEED=17` prints its trace.
 #[test]
 fn the_same_seed_gives_the_same_run() {
     let (seeds, print) = match number("ISOPOD_SEED") {

@@ -1,8 +1,8 @@
-//! What happened, as a hash, and in words for those who replay a seed.
+//! The trace of a run: a hash, and optionally text for replaying a seed.
 
 use super::Micros;
 
-/// The same seed must give the same of everything noted here.
+/// The same seed must produce the same trace.
 pub(super) struct Trace {
     hash: u64,
     print: bool,
@@ -13,7 +13,7 @@ impl Trace {
         Self { hash: 0xcbf2_9ce4_8422_2325, print }
     }
 
-    /// Notes the numbers; the words are for people only.
+    /// Adds the numbers to the hash; the text is only printed.
     pub(super) fn note(&mut self, now: Micros, numbers: &[u64], words: impl FnOnce() -> String) {
         for number in [&now].into_iter().chain(numbers) {
             self.hash = mix(self.hash, *number);

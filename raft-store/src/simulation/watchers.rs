@@ -1,5 +1,5 @@
-//! Watchers that go on at their place on another member whenever theirs is gone: they must see every change once and
-//! in order, or be told that they cannot.
+//! Watchers that resume on another member whenever theirs is gone. They must see every change once and in order, or get
+//! an error.
 
 use std::task::{Context, Poll, Waker};
 
@@ -10,7 +10,7 @@ use crate::watch::{Watch, WatchEnd};
 
 pub(super) struct Watcher {
     range: KeyRange,
-    /// The member and its life.
+    /// The member's index and start count.
     pub(super) at: usize,
     life: u64,
     watch: Option<Watch>,
@@ -18,18 +18,18 @@ pub(super) struct Watcher {
     position: Revision,
 }
 
-/// What came of a look.
+/// The result of polling a watcher.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Look {
-    /// So many changes.
+    /// The number of changes seen.
     Saw(u64),
-    /// It has to begin elsewhere or anew.
+    /// It has to resume elsewhere or restart.
     Ended,
-    /// The history behind its place is gone; it read the state and goes on from there.
+    /// Its position was compacted; it read the state and continues from there.
     Compacted,
 }
 
-/// Batches taken at a look, at most.
+/// Maximum batches per poll.
 const BATCHES_MAX: usize = 8;
 
 impl Watcher {
@@ -37,7 +37,7 @@ impl Watcher {
         Self { range, at, life: 0, watch: None, position: Revision::FIRST }
     }
 
-    /// Takes what there is on this member in this life.
+    /// Reads the available events from this run of the member.
     pub(super) fn look(&mut self, store: &Store, life: u64, oracle: &Oracle) -> Result<Look, Violation> {
         if self.life != life || self.watch.is_none() {
             self.life = life;
@@ -77,7 +77,7 @@ impl Watcher {
         Ok(Look::Saw(seen))
     }
 
-    /// Whether it could go on at its place on this store.
+    /// Whether it could resume at its position on this store.
     pub(super) fn goes_on(&self, store: &Store) -> bool {
         store.watch(self.range.clone(), self.position).is_ok()
     }
@@ -87,7 +87,7 @@ impl Watcher {
         self.watch = None;
     }
 
-    /// Reads the state and watches from its revision, as a client does that was told that its place is gone.
+    /// Reads the state and watches from its revision, as a client does after a compaction error.
     fn begin_anew(&mut self, store: &Store) -> Look {
         self.watch = None;
         let revision = store.snapshot().revision();
@@ -99,7 +99,7 @@ impl Watcher {
         Look::Compacted
     }
 
-    /// What a watch claims to have shown, it has shown.
+    /// Checks that the watch has delivered every event up to its reported progress.
     fn check_progress(&mut self, oracle: &Oracle) -> Check {
         let Some(watch) = &self.watch else { return Ok(()) };
         let progress = watch.progress();

@@ -1,4 +1,4 @@
-//! The queue of events and what each of them does.
+//! The event queue and the event handlers.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ use crate::worker::Job;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(5);
 
-/// From an input to the turn of the driver that takes it.
+/// Delay from an input to the driver turn that handles it.
 const WAKE_UP: Micros = 20;
 
 pub(super) enum Event {
@@ -43,7 +43,7 @@ pub(super) enum Event {
         at: usize,
         life: u64,
     },
-    /// A member's second thread has done its oldest job.
+    /// A member's worker thread finishes its oldest job.
     Work {
         at: usize,
         life: u64,
@@ -62,7 +62,7 @@ pub(super) enum Event {
     /// The second part of a fault.
     Follow(Follow),
     Relief(Relief),
-    /// Somebody looks after members that lost what they had.
+    /// Checks on members that lost their data.
     Tend,
     Start {
         at: usize,
@@ -77,15 +77,15 @@ pub(super) struct World {
     sequence: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) network: Network,
-    /// How often links were cut.
+    /// Number of partitions so far.
     pub(super) cuts: u64,
-    /// The member that lost what it had, or has something wrong.
+    /// The member whose data is lost or corrupt.
     pub(super) lost: Option<usize>,
-    /// Clients only read.
+    /// Whether clients only read.
     pub(super) lull: bool,
-    /// Waits for somebody to lead.
+    /// The figure 8 scenario in progress, which waits for the next leader.
     pub(super) trap: Option<Trap>,
-    /// A whole store as somebody saved it.
+    /// The last backup that a client saved.
     pub(super) saved: Option<(Meta, Machine)>,
     pub(super) clients: Vec<Client>,
     pub(super) watchers: Vec<Watcher>,
@@ -95,7 +95,7 @@ pub(super) struct World {
     pub(super) operator: Operator,
     pub(super) trace: Trace,
     pub(super) statistics: Statistics,
-    /// Faults may happen.
+    /// Whether faults are active.
     pub(super) stormy: bool,
 }
 
@@ -145,7 +145,7 @@ impl World {
         Report { hash: self.trace.hash(), statistics: Statistics { done, unknown, terms, ..self.statistics } }
     }
 
-    /// Faults for a while, then none: then everything must be well again.
+    /// Runs a phase with faults, then one without, in which the cluster must recover.
     pub(super) fn run(&mut self) -> Check {
         (0..self.nodes.len()).for_each(|at| self.at(0, Event::Start { at }));
         (0..self.clients.len()).for_each(|client| self.at(1_000, Event::Call { client }));
@@ -246,7 +246,7 @@ impl World {
         }
     }
 
-    /// Asks the driver of a member to look at `time`, unless it will before.
+    /// Schedules a member's driver to wake at `time`, unless it wakes earlier.
     pub(super) fn wake(&mut self, at: usize, time: Micros) {
         let node = &mut self.nodes[at];
         let life = node.life;
@@ -303,7 +303,7 @@ impl World {
         Ok(())
     }
 
-    /// One job at a time, in order: files are removed so that what is left has no gap.
+    /// One job at a time, in order, so that removing files never leaves a gap.
     fn begin_job(&mut self, at: usize) {
         let node = &self.nodes[at];
         if node.running.as_ref().is_some_and(|running| !running.jobs.is_empty()) {
@@ -312,7 +312,7 @@ impl World {
         }
     }
 
-    /// What a member wants after it acted: messages go out, the disk and the second thread begin to work.
+    /// Performs the effects of a member's step: sends messages, and starts syncs and jobs.
     fn carry_out(&mut self, at: usize, effects: Result<Effects, End>) -> Check {
         let Effects { envelopes, jobs, stops } = match effects {
             Ok(effects) => effects,
@@ -353,7 +353,7 @@ impl World {
         self.settle(at)
     }
 
-    /// After every step of a member: what must hold, and who has an answer.
+    /// After every step of a member: checks the invariants and polls for responses.
     fn settle(&mut self, at: usize) -> Check {
         self.oracle.observe(&self.nodes[at])?;
         if let Some(running) = &self.nodes[at].running {
@@ -407,7 +407,7 @@ impl World {
             self.poll(number)?;
             self.wake(at, self.now + WAKE_UP);
         } else {
-            // It does not answer: another one may.
+            // The member is unresponsive: try another one later.
             let patience = self.random.random_range(5_000..200_000);
             self.at(self.now + patience, Event::Call { client: number });
         }
@@ -489,7 +489,7 @@ fn node(id: u64, profile: &Profile, random: &mut StdRng) -> Node {
         history_window: profile.history_window,
         history_events_max: profile.history_events_max,
         snapshot_after_bytes: profile.snapshot_after_bytes,
-        // Some values share one, as labels are shared.
+        // Some values share a term, as objects share labels.
         terms: |_, value, say| say(number_of(value) % 8),
         ..Config::new("/memory")
     };

@@ -1,4 +1,4 @@
-//! The blocks of a snapshot file: each with its length, and a checksum that goes on from the block before.
+//! The blocks of a snapshot file: each has its length, and a checksum that continues the previous block's.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ const BLOCK_BYTES: usize = 256 << 10;
 /// Length and checksum of a block.
 const BLOCK_HEAD_BYTES: usize = 8;
 
-/// Makes blocks of what is put into `block`, and hands them out.
+/// Frames the bytes appended to `block` as blocks, and passes them to `put`.
 pub(super) struct BlockWriter<P> {
     pub(super) put: P,
-    /// Handed out so far.
+    /// Bytes written so far.
     pub(super) bytes: u64,
     pub(super) block: Vec<u8>,
     pub(super) chain: u32,
@@ -48,7 +48,7 @@ impl<E, P: FnMut(&[u8]) -> Result<(), E>> BlockWriter<P> {
     }
 }
 
-/// Reads them back.
+/// Reads and verifies blocks.
 pub(super) struct BlockReader {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) file_bytes: u64,

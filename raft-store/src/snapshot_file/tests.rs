@@ -1,4 +1,4 @@
-//! Writing, reading back and damaging snapshot files, on a disk in memory.
+//! Tests of writing, reading and corrupting snapshot files, on an in-memory disk.
 
 use bytes::Bytes;
 
@@ -42,7 +42,7 @@ fn a_snapshot_comes_back_as_it_was() {
     assert_eq!(restored.data_bytes(), machine.data_bytes());
     assert!(restored.entries().eq(machine.entries()));
     assert!(restored.deletes().eq(machine.deletes()));
-    // Also what comes next is the same.
+    // The next transaction also has the same result.
     let mut machine = machine;
     let next = || Txn::of(vec![Op::Put(Bytes::from_static(b"/key/1"), Bytes::from_static(b"next"))]);
     assert_eq!(restored.apply(next(), 5).response, machine.apply(next(), 5).response);

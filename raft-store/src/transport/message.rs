@@ -1,6 +1,6 @@
-//! What members say to each other beside Raft's own messages, and how it looks on the way. The numbers are for ever.
+//! The control messages that members exchange in addition to Raft's, and their encoding. The numbers must never change.
 //!
-//! Everything is one-way and may be lost: whoever wants an answer asks again, under the same number.
+//! All messages are one-way and may be lost: a sender that needs a response resends its request with the same number.
 
 use bytes::{BufMut, Bytes};
 
@@ -8,11 +8,11 @@ use crate::log::frame::Position;
 use crate::membership::{MemberId, MembershipChange};
 use crate::wire::{Reader, put_bytes};
 
-/// Which question of which run of which member: no two are alike.
+/// Uniquely identifies a request by member, run and number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Origin {
     pub(crate) member: MemberId,
-    /// Drawn when the member was started.
+    /// Generated randomly when the member starts.
     pub(crate) run: u64,
     pub(crate) number: u64,
 }
@@ -29,40 +29,40 @@ impl Origin {
     }
 }
 
-/// What a member asks of the leader.
+/// A member's request to the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Request {
-    /// Put these transactions, the data of an entry, into the log.
+    /// Append these transactions, encoded as an entry's data, to the log.
     Write(Bytes),
     Change(MembershipChange),
-    /// Hand leadership over; `None`: to whom the leader likes.
+    /// Transfer leadership; with `None`, the leader chooses the target.
     Transfer(Option<MemberId>),
 }
 
-/// What the leader says to a request, when it is not in the log for all to see.
+/// The leader's reply to a request that it did not append to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reply {
-    /// It did not happen and will not under this number; ask again.
+    /// It was not applied and never will be under this number; retry.
     NotNow,
     DiskFull,
-    /// It is so already.
+    /// The requested state already holds.
     Done,
-    /// Leadership is on its way there.
+    /// Leadership is being transferred to this member.
     Moving(MemberId),
     NotAMember,
     IsAVoter,
     NotAVoter,
     LastVoter,
-    /// It lacks so many entries.
+    /// The learner lacks this many entries.
     Behind(u64),
     QuorumAtRisk,
     NoOtherVoter,
 }
 
-/// A message of our own.
+/// A message that is not part of the Raft protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ControlMessage {
-    /// To the leader of `term`, and to no other. All questions below `answered` need no answer any more.
+    /// A request, valid only for the leader of `term`. All requests numbered below `answered` have completed.
     Ask {
         term: u64,
         origin: Origin,
@@ -77,47 +77,47 @@ pub(crate) enum ControlMessage {
     Offer {
         snapshot: SnapshotId,
     },
-    /// The member wants the bytes from here on.
+    /// Requests the chunk at `offset`.
     Want {
         snapshot: SnapshotId,
         offset: u64,
     },
-    /// Here they are.
+    /// One chunk of a snapshot.
     Chunk {
         snapshot: SnapshotId,
         offset: u64,
         bytes: Bytes,
     },
-    /// An empty member, which may have been another before, asks the leader to be let in.
+    /// An empty member, which may have lost earlier data, requests admission from the leader.
     Joining {
         run: u64,
     },
-    /// It may take part: the leader counts neither its votes nor what it had.
+    /// Admits the member: the leader counts neither its votes nor its former log.
     Admitted {
         run: u64,
         term: u64,
     },
-    /// Who sent me something was no member when I had applied this index.
+    /// The recipient was not a member as of this index, which the sender has applied.
     NotAMember {
         index: u64,
     },
-    /// The leader's state after this index.
+    /// The leader's state hash after this index; requests the recipient's.
     Compare {
         index: u64,
         sum: u64,
     },
-    /// And mine.
+    /// The response to `Compare`.
     Compared {
         index: u64,
         sum: u64,
     },
-    /// Most members have another state at this index than you.
+    /// The recipient's state differs from the majority's at this index.
     Differs {
         index: u64,
     },
 }
 
-/// A snapshot file of the leader, as it is told from every other.
+/// Identifies one of the leader's snapshot files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SnapshotId {
     pub(crate) position: Position,
@@ -227,7 +227,7 @@ fn put_request(into: &mut Vec<u8>, request: &Request) {
         }
         Request::Transfer(to) => {
             into.put_u8(3);
-            // Zero stands for nobody.
+            // Zero encodes `None`.
             into.put_u64_le(to.map_or(0, |to| to.0));
         }
     }
@@ -242,7 +242,7 @@ fn request(reader: &mut Reader<'_>) -> Option<Request> {
     })
 }
 
-/// As it is in the log too.
+/// The log uses the same encoding.
 pub(crate) fn put_change(into: &mut Vec<u8>, change: MembershipChange) {
     into.put_u8(match change {
         MembershipChange::AddLearner(_) => 1,
@@ -252,7 +252,7 @@ pub(crate) fn put_change(into: &mut Vec<u8>, change: MembershipChange) {
     into.put_u64_le(change.member().0);
 }
 
-/// What [`put_change`] wrote.
+/// Decodes the output of [`put_change`].
 pub(crate) fn change(reader: &mut Reader<'_>) -> Option<MembershipChange> {
     let (kind, member) = (reader.u8()?, MemberId(reader.u64()?));
     if member.0 == 0 {

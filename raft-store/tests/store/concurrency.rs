@@ -31,7 +31,7 @@ async fn no_increment_is_lost_or_made_twice() {
     running.close().await;
 }
 
-/// Reads, adds one, and writes if nobody wrote in between; until that works.
+/// Increments the counter by compare-and-swap, retrying on conflict.
 async fn increment(store: &Store) {
     loop {
         let state = store.linearizable().await.expect("there is a leader");
@@ -92,7 +92,7 @@ async fn watchers_that_join_at_any_time_see_every_change_once() {
     running.close().await;
 }
 
-/// Applies events to a copy of the state until the last revision is handed out.
+/// Applies events to a copy of the state until the last revision is delivered.
 async fn follow(
     mut watch: Watch,
     range: KeyRange,
@@ -105,7 +105,7 @@ async fn follow(
     while watch.progress() < last {
         let batch = tokio::select! {
             batch = watch.next() => batch.expect("nobody is that slow"),
-            // Others' writes move progress on without waking this watcher.
+            // Unrelated writes advance the progress without waking this watcher.
             () = tokio::time::sleep(std::time::Duration::from_millis(1)) => continue,
         };
         for event in batch {

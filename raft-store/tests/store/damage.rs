@@ -1,4 +1,4 @@
-//! Files that are not as they were written: nothing is started, nothing is lost, and the error says where to look.
+//! Tests of corrupt files: the store does not start, nothing is lost, and the error names the location.
 
 use std::fs;
 use std::path::{Path, PathBuf};

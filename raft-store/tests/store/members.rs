@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::running::eventually;
 
-/// Knows the members that can be reached.
+/// Routes messages to the reachable members.
 #[derive(Clone, Default)]
 struct Network(Arc<Mutex<HashMap<MemberId, Store>>>);
 
@@ -29,7 +29,7 @@ impl Network {
 impl Transport for Network {
     fn send(&self, to: MemberId, message: Bytes) {
         let to = self.members().get(&to).cloned();
-        // What cannot be delivered is lost.
+        // Undeliverable messages are dropped.
         to.and_then(|to| to.receive(&message).ok());
     }
 }
@@ -50,14 +50,14 @@ impl Member {
         Self { store, shutdown, driver }
     }
 
-    /// Hands over and ends.
+    /// Shuts down gracefully, transferring leadership.
     async fn close(self, network: &Network) {
         self.shutdown.cancel();
         self.driver.await.expect("no panic").expect("it ends well");
         network.members().remove(&self.store.id());
     }
 
-    /// Nobody hears of it any more.
+    /// Disconnects the member, and then stops it.
     async fn cut_off(self, network: &Network) {
         network.members().remove(&self.store.id());
         self.shutdown.cancel();

@@ -1,4 +1,4 @@
-//! What a directory gives back when it is opened again.
+//! Tests of reopening a directory.
 
 use std::path::Path;
 
@@ -54,7 +54,7 @@ async fn a_copy_taken_while_it_runs_holds_everything_acknowledged_by_then() {
     for round in 0..20 {
         running.put(&format!("/a/{round}"), "value").await;
     }
-    // As a process that was killed leaves it: the files as they are, no orderly end.
+    // Copies the files as a killed process would leave them, without a clean shutdown.
     for name in files(dir.path(), "") {
         std::fs::copy(dir.path().join(&name), copy.path().join(&name)).expect("it can be copied");
     }

@@ -47,7 +47,7 @@ impl Running {
     }
 }
 
-/// Waits for something that another thread brings about.
+/// Waits for a condition that another thread makes true.
 pub(crate) async fn eventually(what: &str, mut check: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !check().await {

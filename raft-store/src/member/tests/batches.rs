@@ -1,4 +1,5 @@
-//! What is done together: the writes of one log entry, the reads of one question, and the leader's disk with the others'.
+//! Tests of batching: writes in one log entry, reads in one ReadIndex request, and the leader's sync in parallel with
+//! the followers'.
 
 use std::sync::mpsc;
 
@@ -8,7 +9,7 @@ use super::harness::{Cluster, put};
 use super::*;
 use crate::transport::Body;
 
-/// Requests that are handed in before anybody acts.
+/// Requests submitted before any member is stepped.
 const AT_ONCE: usize = 100;
 
 #[test]

@@ -1,4 +1,4 @@
-//! Members that are far apart.
+//! Tests with high latency between members.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Writes on members that do not lead.
+//! Tests of writes on followers.
 
 use super::harness::{Cluster, put};
 use super::*;
@@ -54,7 +54,7 @@ fn writes_forwarded_to_a_leader_that_dies_happen_once_under_the_next() {
     let old = cluster.leader();
     let at = (old + 1) % 3;
     cluster.tick();
-    // It reaches the old leader, which tells nobody of it.
+    // The write reaches the old leader, which does not replicate it.
     let mut waiting = cluster.nodes[at].propose(put("/a", "1"));
     cluster.copies = Box::new(|envelope| usize::from(is_ask(envelope)));
     cluster.tick();
@@ -77,7 +77,7 @@ fn a_late_copy_of_a_write_for_an_earlier_leader_does_nothing() {
     cluster.nodes[at].step(cluster.now);
     let late = cluster.nodes[at].member.take_messages();
     assert!(late.iter().any(is_ask));
-    // Another leads, then the old one again: the term is another.
+    // Another member leads, then the old one again, in a different term.
     cluster.nodes[old].cut_off = true;
     let new = cluster.leader();
     cluster.nodes[old].cut_off = false;
@@ -103,7 +103,7 @@ fn a_member_that_nobody_reaches_says_so_in_time() {
     cluster.tick();
     let at = (leader + 1) % 3;
     cluster.nodes[at].cut_off = true;
-    // It still believes in a leader: the question is under way, and its fate unknown.
+    // The member still assumes a leader, so the request is sent and its outcome is unknown.
     let mut early = cluster.nodes[at].propose(put("/a", "1"));
     cluster.tick();
     let mut late = None;
@@ -149,7 +149,7 @@ fn a_copy_that_comes_when_the_leader_is_deposed_is_not_turned_away() {
             cluster.nodes[old].shared.receive(&bytes).expect("it can be read");
         }
     };
-    // It is in the old leader's log and reaches the third member, which leads next, and nobody else.
+    // The write is in the old leader's log, and reaches only the third member, which leads next.
     deliver(&mut cluster);
     cluster.nodes[at].cut_off = true;
     cluster.tick();
@@ -168,7 +168,7 @@ fn a_member_that_leads_again_makes_each_write_once() {
     let mut cluster = Cluster::new();
     let old = cluster.leader();
     cluster.nodes[old].cut_off = true;
-    // Each is an entry, which nobody else gets to see.
+    // Each write becomes an entry that no other member receives.
     let propose = |_| {
         let waiting = cluster.nodes[old].propose(put("/a", "1"));
         cluster.talk();

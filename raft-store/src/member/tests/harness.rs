@@ -1,4 +1,4 @@
-//! Some members in one thread, with a clock, a network and disks of the test's making.
+//! Runs several members in one thread, with a simulated clock, network and disks.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -25,27 +25,27 @@ pub(super) struct Node {
     pub(super) member: Member,
     /// No message comes in or goes out.
     pub(super) cut_off: bool,
-    /// What ended its part.
+    /// The error that stopped the member.
     pub(super) ended: Option<DriverError>,
 }
 
 pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,
     pub(super) now: Duration,
-    /// What the network does to a letter: how many of it arrive.
+    /// Decides how many copies of a message are delivered.
     pub(super) copies: Box<dyn FnMut(&Envelope) -> usize>,
     /// The one-way latency of the network.
     pub(super) latency: Duration,
     in_flight: VecDeque<(Duration, Envelope)>,
 }
 
-/// A wait for an answer, polled by hand.
+/// A pending response, polled manually.
 pub(super) struct Waiting<T>(Pin<Box<dyn Future<Output = T>>>);
 
 impl<T> Waiting<T> {
     pub(super) fn new(future: impl Future<Output = T> + 'static) -> Self {
         let mut waiting = Self(Box::pin(future));
-        // The first poll hands the request in.
+        // The first poll submits the request.
         assert!(waiting.poll().is_none(), "nobody can have answered yet");
         waiting
     }
@@ -89,7 +89,7 @@ impl Node {
         self.config.member
     }
 
-    /// Takes in what waits, and does everything up to the last sync.
+    /// Processes the queued inputs and performs all syncs.
     pub(super) fn step(&mut self, now: Duration) {
         if self.ended.is_none() {
             self.ended = self.try_step(now).err();
@@ -170,14 +170,14 @@ impl Cluster {
         Self::of(nodes.collect())
     }
 
-    /// One member that leads itself.
+    /// A single-member cluster.
     pub(super) fn alone() -> Self {
         let mut cluster = Self::of(vec![Node::open(config(1), MemoryDisk::default())]);
         cluster.leader();
         cluster
     }
 
-    /// One tick of everybody's clock, and all messages until nobody has more to say.
+    /// Ticks every member once, and delivers messages until none is left.
     pub(super) fn tick(&mut self) {
         self.now += TICK;
         self.nodes.iter_mut().for_each(|node| node.member.tick());
@@ -225,7 +225,7 @@ impl Cluster {
         panic!("never: {what}");
     }
 
-    /// Waits until one of those that can talk leads, and gives its place.
+    /// Waits until a connected member is the leader, and returns its index.
     pub(super) fn leader(&mut self) -> usize {
         self.until("a leader", |cluster| cluster.nodes.iter().position(Node::leads))
     }
@@ -249,7 +249,7 @@ impl Cluster {
         self.until("an answer", |_| waiting.poll())
     }
 
-    /// Adds a member and waits until it has everything and votes.
+    /// Adds a member and waits until it has caught up and votes.
     pub(super) fn grow(&mut self, id: u64) {
         self.nodes.push(Node::joining(id));
         let member = MemberId(id);

@@ -1,4 +1,4 @@
-//! Members that come with an empty directory.
+//! Tests of members that start with an empty directory.
 
 use super::harness::{Cluster, Node, config};
 use super::*;
@@ -35,7 +35,7 @@ fn a_member_that_lost_its_disk_comes_back_as_a_learner_and_gets_everything() {
     assert_eq!(members.learners, [id]);
     promote(&mut cluster, leader, id);
     cluster.everyone_agrees();
-    // Its directory is that of a member: it comes back without asking.
+    // Its directory is now a regular member's, so it restarts without requesting admission.
     let disk = cluster.nodes[lost].disk.crashed(1);
     cluster.nodes[lost] = Node::open(Config { founding: Founding::Join, ..config(id.0) }, disk);
     assert!(!cluster.nodes[lost].member.is_mute());
@@ -49,7 +49,7 @@ fn an_empty_member_says_nothing_else_before_it_is_let_in() {
     cluster.put(leader, "/a", "1").expect("it commits");
     let lost = (leader + 1) % 3;
     let id = lose_disk(&mut cluster, lost);
-    // The leader's answer is lost for a while.
+    // The leader's response is lost for a while.
     let mut admitted = 0;
     cluster.copies = Box::new(move |envelope| {
         let admission = matches!(envelope.body, Body::ControlMessage(ControlMessage::Admitted { .. }));
@@ -67,7 +67,7 @@ fn an_empty_member_elects_nobody() {
     let leader = cluster.leader();
     cluster.put(leader, "/a", "1").expect("it commits");
     let [lost, other] = [(leader + 1) % 3, (leader + 2) % 3];
-    // What was acknowledged is known to two of three; one forgets it, and the other is gone.
+    // Two of three members have the acknowledged write; one loses it, and the other is disconnected.
     lose_disk(&mut cluster, lost);
     cluster.nodes[leader].cut_off = true;
     for _ in 0..200 {
@@ -115,7 +115,7 @@ fn what_a_member_said_before_it_was_let_in_does_no_harm_when_it_comes_late() {
     assert_eq!(cluster.nodes[leader].shared.members.borrow().voters.len(), 3);
 }
 
-/// One of three is damaged on the disk.
+/// A cluster of three in which one member's files are corrupt.
 fn damaged() -> (Cluster, usize, Config) {
     let mut cluster = Cluster::new();
     let leader = cluster.leader();
@@ -135,7 +135,7 @@ fn a_damaged_member_is_refused_and_fetches_everything_anew_on_request() {
     let disk = cluster.nodes[odd].disk.clone();
     let error = open::open(&config, Timing::DEFAULT, None, Arc::new(disk.clone()), 1).err();
     assert!(matches!(error, Some(OpenError::Damaged { .. })), "{error:?}");
-    // The cluster is known from what there is.
+    // The cluster ID is read from the existing files.
     let config = Config { founding: Founding::Reseed, cluster: None, ..config };
     cluster.nodes[odd] = Node::open(config.clone(), disk.clone());
     cluster.everyone_agrees();
@@ -196,7 +196,7 @@ fn what_the_leader_said_before_an_empty_member_was_let_in_does_no_harm_when_it_c
     }
     cluster.everyone_agrees();
     let id = lose_disk(&mut cluster, lost);
-    // Heartbeats for what it had.
+    // Captures heartbeats that refer to its old log.
     let kept = std::rc::Rc::new(std::cell::RefCell::new(Vec::new()));
     let seen = kept.clone();
     cluster.copies = Box::new(move |envelope| {

@@ -1,4 +1,4 @@
-//! Reads that the leader answers by itself, and when it must not; and leadership that is handed over at the end.
+//! Tests of leader leases, and of the leadership transfer at shutdown.
 
 use raft::eraftpb::MessageType;
 
@@ -9,7 +9,7 @@ use crate::disk::memory::Faults;
 use crate::transport::Body;
 use crate::transport::message::Request;
 
-/// Whether a read is answered without a word to anybody.
+/// Whether a read completes without any messages.
 fn answers_by_itself(node: &mut Node, now: Duration) -> bool {
     let mut read = node.confirm_read();
     node.step(now);
@@ -87,7 +87,8 @@ fn a_member_that_was_just_started_does_not_vote() {
     cluster.nodes[restarted] = Node::open(config, disk);
     cluster.nodes[leader].cut_off = true;
     let peer_requests = |envelope: &Envelope| matches!(&envelope.body, Body::Raft(message) if message.msg_type == MessageType::MsgRequestPreVote);
-    // The other one has not heard of the leader for so long that it asks within the time, whatever it has drawn.
+    // The other member has had no leader contact for so long that it campaigns within the period, whatever its random
+    // timeout.
     for _ in 0..11 {
         cluster.nodes[candidate].member.tick();
     }
@@ -209,7 +210,7 @@ fn a_leader_with_a_lease_answers_the_others_at_once() {
     cluster.put(leader, "/a", "1").expect("it commits");
     let mut read = cluster.nodes[leader].confirm_read();
     cluster.until("a confirmation", |_| read.poll()).expect("there is a leader");
-    // A quorum could not be asked.
+    // No quorum is reachable.
     cluster.nodes[third].cut_off = true;
     let asked = cluster.nodes[reader].id();
     cluster.copies = Box::new(move |envelope| usize::from(envelope.from != asked || is_question(envelope)));

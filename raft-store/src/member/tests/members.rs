@@ -1,4 +1,4 @@
-//! Growing, shrinking, and leadership that moves.
+//! Tests of membership changes and leadership transfers.
 
 use super::harness::{Cluster, Node};
 use super::*;
@@ -83,7 +83,7 @@ fn leadership_moves_to_whom_it_is_given_without_an_election_timeout() {
     for _ in 0..6 {
         let to = (leader + 1) % 3;
         let (id, begun) = (cluster.nodes[to].id(), cluster.now);
-        // Asked for on the one that is to lead, which has to forward it.
+        // Requested on the target, which has to forward the request.
         assert_eq!(cluster.ask(to, Request::Transfer(Some(id))), Ok(Reply::Moving(id)));
         leader = cluster.leader();
         assert_eq!(leader, to);
@@ -119,7 +119,7 @@ fn a_removed_member_that_heard_nothing_is_told_when_it_comes_back() {
     assert_eq!(cluster.nodes[leader].shared.leadership.borrow().term, term, "it disturbed nobody");
 }
 
-/// Raft thesis §9.6: it asks whether it would be elected before it begins a term.
+/// Raft thesis §9.6: a pre-vote comes before a new term.
 #[test]
 fn a_voter_that_was_cut_off_for_long_comes_back_and_disturbs_nobody() {
     let mut cluster = Cluster::new();

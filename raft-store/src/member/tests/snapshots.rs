@@ -1,4 +1,4 @@
-//! Members that are sent the whole state.
+//! Tests of snapshot transfers.
 
 use std::sync::mpsc;
 
@@ -15,7 +15,7 @@ use crate::transport::Body;
 use crate::transport::message::{ControlMessage, Reply};
 use crate::watch::WatchEnd;
 
-/// Snapshots are written, and the log cut, all the time.
+/// Snapshots are written, and the log truncated, frequently.
 fn small(id: u64) -> Config {
     Config { snapshot_after_bytes: 20 << 10, ..config(id) }
 }
@@ -29,7 +29,7 @@ fn small_cluster() -> Cluster {
     cluster
 }
 
-/// Many writes of so many keys, all at once.
+/// Makes `writes` concurrent writes to `keys` keys.
 fn fill(cluster: &mut Cluster, at: usize, keys: usize, writes: usize) {
     let value = Bytes::from(vec![b'x'; 1_500]);
     let txn =
@@ -41,7 +41,7 @@ fn fill(cluster: &mut Cluster, at: usize, keys: usize, writes: usize) {
     }
 }
 
-/// A leader, and a member that is back and lacks more than two chunks of its state.
+/// A cluster with a reconnected member that lacks more than two chunks of the state.
 fn one_that_lags() -> (Cluster, usize) {
     let mut cluster = small_cluster();
     let leader = cluster.leader();
@@ -54,7 +54,7 @@ fn one_that_lags() -> (Cluster, usize) {
     (cluster, leader)
 }
 
-/// The last byte of the newest snapshot changes while the member runs.
+/// Corrupts the last byte of the newest snapshot while the member runs.
 fn rot(disk: &MemoryDisk) {
     let snapshots = disk.names().into_iter().filter(|name| snapshot_file::index_of(name).is_some());
     let newest = snapshots.max().expect("there is one");
@@ -83,7 +83,7 @@ fn a_member_that_lags_behind_the_log_is_sent_the_state_and_goes_on() {
     cluster.everyone_agrees();
     assert!(cluster.nodes[late].member.compaction.snapshot_index() > 1);
     cluster.put(late, "/a", "1").expect("it takes part");
-    // And it has it on its disk.
+    // The state is also on its disk.
     let disk = cluster.nodes[late].disk.crashed(1);
     let config = cluster.nodes[late].config.clone();
     cluster.nodes[late] = Node::open(config, disk);
@@ -102,7 +102,7 @@ fn chunks_that_are_lost_or_doubled_are_asked_for_again() {
         if !is_chunk_traffic(envelope) {
             return 1;
         }
-        // Not in turn: that could lose the same message each time that it is sent.
+        // Pseudo-random: a fixed cycle could lose the same message each time that it is sent.
         chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         [0, 2, 1, 1][(chance >> 62) as usize]
     });
@@ -127,7 +127,7 @@ fn a_leader_whose_snapshot_rots_sends_a_new_one() {
 fn a_snapshot_that_rots_while_it_is_sent_is_refused_and_sent_anew() {
     let (mut cluster, leader) = one_that_lags();
     let disk = cluster.nodes[leader].disk.clone();
-    // The second is of the last entry, and so is the one that takes its place.
+    // The second snapshot is at the last entry, and so is its replacement.
     let mut times = 2;
     cluster.copies = Box::new(move |envelope| {
         if times > 0 && matches!(envelope.body, Body::ControlMessage(ControlMessage::Chunk { offset: 0, .. }))

@@ -1,4 +1,4 @@
-//! States that differ.
+//! Tests of state divergence.
 
 use super::harness::{Cluster, Node};
 use super::*;
@@ -33,7 +33,7 @@ fn a_member_whose_state_differs_stops_and_says_why() {
     for leads in [false, true] {
         let (mut cluster, leader) = prepared();
         let odd = if leads { leader } else { (leader + 1) % 3 };
-        // The damage shows when what was damaged is replaced.
+        // The corruption is detected when the corrupt value is replaced.
         flip(&mut cluster, odd);
         cluster.put(leader, "/a", "next").expect("it commits");
         cluster.until("it is found", |cluster| cluster.nodes[odd].ended.is_some().then_some(()));
@@ -84,7 +84,7 @@ fn damage_in_memory_that_nobody_touches_is_found_and_does_not_get_to_the_disk() 
     (0..2_500).for_each(|_| cluster.tick());
     let ended = &cluster.nodes[odd].ended;
     assert!(matches!(ended, Some(DriverError::Unsound)), "{ended:?}");
-    // What is on the disk is right.
+    // The data on disk is intact.
     let disk = cluster.nodes[odd].disk.crashed(1);
     cluster.nodes[odd] = Node::open(cluster.nodes[odd].config.clone(), disk);
     cluster.everyone_agrees();
