@@ -44,7 +44,7 @@ use self::presence::Presence;
 pub use self::report::LeaderClient;
 use crate::peers::Peers;
 
-/// What the members' part of the API works with.
+/// Shared state of the membership API.
 pub struct Membership {
     /// This member's ID.
     pub own: MemberId,
@@ -62,13 +62,13 @@ pub struct Membership {
     pub pod_range: Option<ranges::PodRange>,
     /// Set once the pod range is in the store.
     pub pod_range_stored: tokio::sync::OnceCell<()>,
-    /// How long the certificates of nodes last.
+    /// Validity period of node certificates.
     pub node_certificate_life: Duration,
-    /// Where nodes are connected.
+    /// The nodes' connections to this member.
     pub presence: Presence,
-    /// Asks the leader what only it knows.
+    /// Client for querying the leader and the other members.
     pub leader: LeaderClient,
-    /// Has content beside the store, which must not leave with a member.
+    /// The registry. Its blobs are outside the store and must not be lost when a member is removed.
     pub registry: isopod_registry::Registry,
 }
 

@@ -33,43 +33,43 @@ use self::key_value::Handover;
 pub use self::metrics::PeerMetrics;
 use self::queue::{Full, Queue};
 
-/// Messages that wait for one peer, in bytes: some round trips of full messages, and little next to the state.
+/// Capacity of one peer's queue, in bytes: several round trips of full messages, and small compared with the state.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// The path that messages are posted to; the number is the format of the stream.
 const PATH: &str = "/isopod/raft/1";
 
-/// The header in which a member says where it is reached, so that one that moved is found again.
+/// The header in which a member sends its own address, so that peers find it after it has moved.
 const ADDRESS_HEADER: &str = "isopod-peer-address";
 
-/// Where messages of other members go.
+/// The receiver of other members' messages.
 pub trait Inbound: Send + Sync + 'static {
-    /// Whether messages of this member are welcome.
+    /// Whether messages from this member are accepted.
     fn admit(&self, from: MemberId) -> Admission;
 
-    /// Takes one message of an admitted member; must not block.
+    /// Handles one message from an admitted member; must not block.
     fn receive(&self, from: MemberId, message: &[u8]) -> Result<(), MessageError>;
 }
 
-/// Whether a member may talk to this one.
+/// Whether a member's messages are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// It may.
+    /// They are accepted.
     Welcome,
-    /// It was removed from the cluster, and should know.
+    /// The member was removed from the cluster, and is notified of that.
     Removed,
 }
 
-/// What is known of the way to one peer, for `/metrics` and `isopod member list`.
+/// Status of the connection to one peer, for `/metrics` and `isopod member list`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerStatus {
     /// The peer.
     pub member: MemberId,
-    /// Where it is tried to be reached.
+    /// The address that is dialed.
     pub address: String,
-    /// Whether it takes messages now.
+    /// Whether the peer currently accepts messages.
     pub connected: bool,
-    /// Messages handed to the connection.
+    /// Messages passed to the connection.
     pub sent: u64,
     /// Their bytes.
     pub sent_bytes: u64,
@@ -79,7 +79,7 @@ pub struct PeerStatus {
     pub dropped_bytes: u64,
 }
 
-/// The way to all other members. Cloning costs a pointer.
+/// The transport to all other members. Cloning is cheap.
 #[derive(Clone)]
 pub struct Peers {
     shared: Arc<Shared>,
@@ -91,33 +91,32 @@ struct Shared {
     /// The path of the message stream.
     path: &'static str,
     handover: Handover,
-    /// Where this member is reached, as it tells its peers.
+    /// The address that this member advertises to its peers.
     advertised: String,
     /// The peers that have an address. Read by the store's thread for every message.
     peers: ArcSwap<BTreeMap<MemberId, Arc<Peer>>>,
-    /// Counts changes of `peers`, for the task that starts and ends theirs.
+    /// Counts changes of `peers`, to wake the task that starts and stops the per-peer tasks.
     changed: watch::Sender<u64>,
-    /// The member that said that this one is removed.
+    /// The member that reported this member's removal.
     removed_by: watch::Sender<Option<MemberId>>,
-    /// Messages for members of whom no address is known.
+    /// Messages dropped because the recipient's address is unknown.
     unaddressed: AtomicU64,
 }
 
-/// One peer.
 struct Peer {
     member: MemberId,
-    /// What [`Peers::set_addresses`] said last; empty while it has not named this one.
+    /// The last address from [`Peers::set_addresses`]; empty if that has never listed this peer.
     recorded: Mutex<String>,
-    /// Where it is tried: what was said last, there or by the peer itself.
+    /// The address to dial: the latest from either `set_addresses` or the peer itself.
     address: watch::Sender<String>,
     queue: Arc<Queue>,
     connected: AtomicBool,
-    /// It has just connected to this member, so it is there.
+    /// Notified when the peer connects to this member, which shows that it is up.
     heard: Notify,
 }
 
 impl Peers {
-    /// No peer is known before [`set_addresses`](Peers::set_addresses), nothing is sent before [`run`](Peers::run).
+    /// Has no peers until [`set_addresses`](Peers::set_addresses), and sends nothing until [`run`](Peers::run).
     pub fn new(own: MemberId, tls: PeerTls, advertised: String) -> Peers {
         Peers::with_path(own, tls, advertised, PATH, Handover::default())
     }
@@ -143,8 +142,9 @@ impl Peers {
         Peers { shared: Arc::new(shared) }
     }
 
-    /// Who else there is, and where. Peers that are not named any more are forgotten with what waits for them; this
-    /// member itself may be among them. Those stay that have introduced themselves and are younger than all who are named.
+    /// Sets the peers and their addresses; the map may include this member. Unlisted peers are dropped with their
+    /// queues, except those that are known only from their own connection and have a higher ID than every listed
+    /// member.
     pub fn set_addresses(&self, addresses: &BTreeMap<MemberId, String>) {
         let youngest = addresses.keys().next_back();
         self.shared.peers.rcu(|known| {
@@ -164,7 +164,7 @@ impl Peers {
         self.shared.changed.send_modify(|changes| *changes += 1);
     }
 
-    /// Takes messages of others on `listener` and sends what is queued, until it is dropped or the listener fails.
+    /// Receives messages on `listener` and sends queued ones, until it is dropped or the listener fails.
     pub async fn run(self, listener: TcpListener, inbound: Arc<dyn Inbound>) -> std::io::Error {
         let receiving = incoming::run(listener, self.clone(), inbound);
         let sending = self.send_all();
@@ -175,7 +175,7 @@ impl Peers {
         }
     }
 
-    /// One task for each peer, for as long as it is one.
+    /// Runs one sending task for each current peer.
     async fn send_all(&self) -> Infallible {
         let mut changes = self.shared.changed.subscribe();
         let mut tasks = JoinSet::new();
@@ -202,7 +202,7 @@ impl Peers {
         }
     }
 
-    /// Waits until another member says that this one was removed from the cluster; returns who said it.
+    /// Waits until another member reports that this one was removed from the cluster; returns that member.
     pub async fn removed(&self) -> MemberId {
         let mut removed = self.shared.removed_by.subscribe();
         let by = removed.wait_for(Option::is_some).await.ok().and_then(|by| *by);
@@ -213,13 +213,13 @@ impl Peers {
         }
     }
 
-    /// The way to each peer.
+    /// The status of each peer's connection.
     pub fn status(&self) -> Vec<PeerStatus> {
         self.shared.peers.load().values().map(|peer| peer.status()).collect()
     }
 
-    /// A member, or the administrator, has said where it is reached. One that is not known joined while this one was away: it may be the leader, and the
-    /// only one to tell of that.
+    /// Sets a member's address, as given by that member or the administrator. An unknown member is added: it joined
+    /// while this one was offline, and may be the leader and thus the only source of its own record.
     pub fn heard_from(&self, member: MemberId, address: &str) {
         if let Some(peer) = self.shared.peers.load().get(&member) {
             peer.move_to(address);
@@ -262,7 +262,7 @@ impl Peer {
         !self.recorded.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// An address that was recorded before says nothing new: the peer may have moved since, and said so itself.
+    /// Ignores an unchanged recorded address: the peer may have moved since, and advertised its new one.
     fn record(&self, address: &str) {
         let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
         if *recorded != address {
@@ -296,7 +296,7 @@ impl Peer {
     }
 }
 
-/// Hands messages to the store; asks `is_removed` who may send some.
+/// Passes messages to the store, and rejects senders for which `is_removed` is true.
 pub struct StoreInbound<F> {
     /// The store that receives the messages.
     pub store: Store,

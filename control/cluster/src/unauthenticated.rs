@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 
-/// The strangers of one listener. Cloning costs a pointer.
+/// The unauthenticated connections of one listener. Cloning is cheap.
 #[derive(Clone)]
 pub struct UnauthenticatedLimit {
     max: usize,
-    /// By the order in which they came. Never held while anything waits or can panic.
+    /// In order of arrival. The lock is never held while anything waits or can panic.
     all: Arc<Mutex<Slots>>,
 }
 
@@ -22,21 +22,21 @@ struct Slots {
     by_age: BTreeMap<u64, CancellationToken>,
 }
 
-/// A connection that is counted as a stranger's until this is dropped.
+/// Counts a connection as unauthenticated until it is dropped.
 pub struct UnauthenticatedSlot {
     unauthenticated: UnauthenticatedLimit,
     age: u64,
-    /// Cancelled when its place is needed.
+    /// Cancelled when the connection is evicted.
     pub evicted: CancellationToken,
 }
 
 impl UnauthenticatedLimit {
-    /// Room for so many.
+    /// Allows at most `max` unauthenticated connections.
     pub fn new(max: usize) -> UnauthenticatedLimit {
         UnauthenticatedLimit { max, all: Arc::default() }
     }
 
-    /// Lets one more in, for which the oldest may have to go.
+    /// Adds a connection, evicting the oldest if the limit is reached.
     pub fn enter(&self) -> UnauthenticatedSlot {
         let evicted = CancellationToken::new();
         let mut all = self.lock();
@@ -62,7 +62,7 @@ impl Drop for UnauthenticatedSlot {
     }
 }
 
-/// Out of descriptors, or the client has gone already: the listener itself is sound.
+/// Whether an accept error leaves the listener usable: out of file descriptors, or the client has already disconnected.
 pub fn is_transient(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(code) if code == rustix::io::Errno::MFILE.raw_os_error() || code == rustix::io::Errno::NFILE.raw_os_error())
         || matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)

@@ -21,15 +21,15 @@ use super::token::{self, Role};
 use super::version::{self, ClusterVersion};
 use super::{Membership, allocations, data_dir};
 
-/// How long the joining machine's listener may take to answer.
+/// Timeout for connecting to the joining machine's listener.
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long after its end a member may still be taken for one that answers.
+/// How long a stopped member may still be reported as responsive.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Tries of the transaction: each means that another machine joined at the same moment.
+/// Maximum attempts of the transaction. Each retry means that another machine joined concurrently.
 const TRIES_MAX: usize = 8;
 impl Membership {
-    /// Lets a machine in, and tells it all it needs.
+    /// Admits a machine as a member, and returns the configuration that it needs.
     pub(super) async fn admit(
         &self,
         request: JoinRequest,
@@ -89,8 +89,8 @@ impl Membership {
         }
     }
 
-    /// A machine that lost its whole directory comes back at its old address. The member that was there never will, and is taken
-    /// out. One that still answers is not: it is the address that is wrong, and the machine is told so.
+    /// Removes an unresponsive member at `address`: a machine that lost its data directory is rejoining at its old
+    /// address. A member that still responds stays, and the join then fails with an address conflict.
     async fn take_out_the_lost(&self, address: &str) -> Result<(), Status> {
         let deadline = Instant::now() + SILENCE_TIMEOUT;
         loop {
@@ -133,12 +133,12 @@ impl Membership {
     }
 }
 
-/// How many members there will be when those that leave have left.
+/// The number of members that are not marked for removal.
 pub(super) fn staying(records: &BTreeMap<MemberId, Record>) -> usize {
     records.values().filter(|record| record.standing == DesiredState::Stays).count()
 }
 
-/// The number and the transaction of a new member.
+/// Returns the new member's ID and the transaction that adds it.
 fn admission(
     member_store: MemberStore,
     state: &Snapshot,
@@ -201,7 +201,7 @@ fn check_range(theirs: Option<&str>, ours: &str) -> Result<(), String> {
     }
 }
 
-/// Members must reach each other, and now is the time to find out.
+/// Checks that the joining machine's peer address is reachable, while the join can still be rejected.
 async fn reach(address: &str) -> Result<(), String> {
     let failed = |why: String| {
         format!(

@@ -19,7 +19,7 @@ use super::ranges::{AddressPlan, Owner, PodRange, RangeError};
 /// Prefix of the records' keys.
 const NODES: &str = "/isopod/nodes/";
 const POD_RANGE: &str = "/isopod/pod-range";
-/// A node that has no Node object so many seconds after it joined was deleted: its range may go to another.
+/// A node that has no Node object this many seconds after it joined counts as deleted, and its range can be reassigned.
 const REGISTERED_WITHIN: i64 = 60;
 
 #[derive(Serialize, Deserialize)]

@@ -10,14 +10,14 @@ use super::protocol::{self, Done, HandOver, MemberList, MemberRole, MemberState}
 use super::record::{self, DesiredState, MemberStore};
 use super::{Membership, admit};
 
-/// How long a member that is taken out may take to be out.
+/// Timeout for a member's removal to complete.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a new leader may take to know who answers.
+/// Time allowed for a new leader to learn which members are responsive.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Membership {
-    /// Takes a member out, and waits until it is.
+    /// Removes a member, and waits until the removal is complete.
     pub async fn remove(&self, word: &str) -> Result<Done, Status> {
         let (member_store, state) = (MemberStore::of(&self.store), self.newest().await?);
         let records = member_store.all(&state);
@@ -30,7 +30,7 @@ impl Membership {
         self.registry.do_without(leaving, answers).await.map_err(conflict)?;
         record.standing = DesiredState::Leaves;
         let mut txn = member_store.replace(member, &record, at);
-        // Two removals at once must not leave nobody: both are decided on the records as they are.
+        // Fails if any record changed, so that two concurrent removals cannot remove the last voter.
         txn.compares.push(Compare::RangeUnchanged(member_store.range(), state.revision()));
         if !self.propose(txn).await?.held() {
             return Err(conflict("membership changed concurrently: try again".to_owned()));
@@ -40,7 +40,7 @@ impl Membership {
         Ok(Done { member: member.0, name: record.name, warning })
     }
 
-    /// All members, once a leader that was just elected knows who answers.
+    /// Lists the members, after waiting for a newly elected leader to learn which are responsive.
     async fn settled_list(&self) -> MemberList {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
@@ -74,7 +74,7 @@ impl Membership {
         })
     }
 
-    /// Lets a learner vote at once.
+    /// Promotes a learner to voter immediately.
     pub(super) async fn promote(&self, word: &str) -> Result<Done, Status> {
         let records = MemberStore::of(&self.store).all(&self.newest().await?);
         let member = record::find(&records, word).ok_or_else(|| no_member(word))?;
@@ -102,7 +102,7 @@ impl Membership {
     }
 }
 
-/// Whether the others can do without the member: there must be a voter that stays, and a majority of voters that answer.
+/// Checks that a voter remains after the removal, and that a majority of the remaining voters is responsive.
 fn check_removal(list: &MemberList, member: u64) -> Result<(), String> {
     let is_voter = |other: &&protocol::MemberView| other.role == MemberRole::Voter;
     let voters: Vec<_> = list.members.iter().filter(is_voter).collect();
@@ -129,7 +129,7 @@ fn check_removal(list: &MemberList, member: u64) -> Result<(), String> {
     ))
 }
 
-/// 409: not as things are. Clients do not try it again by themselves, as they do when a server is not available.
+/// 409 Conflict. Clients do not retry it automatically, unlike 503.
 fn conflict(message: String) -> Status {
     Status { code: StatusCode::CONFLICT.as_u16(), reason: Reason::Conflict, message, details: None }
 }

@@ -15,34 +15,33 @@ use serde::{Deserialize, Serialize};
 use super::reset;
 use super::version::ClusterVersion;
 
-/// The file.
 const FILE: &str = "member.json";
-/// The newest format that is read.
+/// The newest supported format.
 const VERSION: u32 = ClusterVersion::NEWEST.0;
 
 /// Held while the file is rewritten, so that no writer undoes the change of another.
 static WRITING: Mutex<()> = Mutex::new(());
 
-/// Who lives in a directory.
+/// The identity of the member that owns a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataDir {
-    /// Its number.
+    /// The member's ID.
     pub member: MemberId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// The cluster; `None` in directories that were made before this file was.
+    /// The cluster's ID; `None` for directories that predate this file.
     pub cluster: Option<ClusterId>,
-    /// How its store began.
+    /// How the store was initialized.
     pub founding: Founding,
-    /// Its store was opened before, so that one which is not there is lost.
+    /// Whether the store has been opened before. If so, a missing store means data loss.
     pub had_store: bool,
     /// The range of Service addresses, when it is known.
     pub service_cidr: Option<String>,
-    /// Where the others were when it joined.
+    /// The last known peer addresses of the other members.
     pub introduced: BTreeMap<MemberId, String>,
 }
 
-/// Why nothing was restored.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// There is a member in the directory already.
@@ -54,13 +53,13 @@ pub enum RestoreError {
     /// The file or the directory cannot be used.
     #[error(transparent)]
     Store(#[from] BackupError),
-    /// What the directory says cannot be read or written.
+    /// The member file cannot be read or written.
     #[error(transparent)]
     Folder(#[from] Error),
 }
 
-/// Makes a data directory from a snapshot: the first member of a new cluster, with the same objects. Certificates that the
-/// directory has are kept. Blocks.
+/// Creates a data directory from a snapshot, for the first member of a new cluster with the same objects. Existing
+/// certificates in the directory are preserved. Blocks.
 pub fn restore(data_dir: &Path, file: &Path) -> Result<Saved, RestoreError> {
     if DataDir::read(data_dir)?.is_some() {
         return Err(RestoreError::NotEmpty { dir: data_dir.to_owned() });
@@ -81,25 +80,25 @@ pub fn restore(data_dir: &Path, file: &Path) -> Result<Saved, RestoreError> {
 /// Why the file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot access {path}")]
     Io {
         /// File or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// It is not what was written.
+    /// The file is corrupt.
     #[error("{path} is damaged: restore it from a backup")]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What the parser said.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
-    /// A later release wrote it.
+    /// The file was written by a later release.
     #[error(
         "{path} has format {found}, but this release supports formats up to {VERSION}: the cluster is at version {found}, which cannot be downgraded; run a newer release, or restore a backup from before the upgrade"
     )]
@@ -109,7 +108,7 @@ pub enum Error {
         /// Its format.
         found: u32,
     },
-    /// It cannot be written.
+    /// The file cannot be written.
     #[error(transparent)]
     Write(#[from] ca::Error),
 }
@@ -147,7 +146,7 @@ impl DataDir {
         }
     }
 
-    /// Who lives in `data_dir`; `None` when nobody does.
+    /// Reads the member identity in `data_dir`; `None` if there is none.
     pub fn read(data_dir: &Path) -> Result<Option<DataDir>, Error> {
         reset::check_finished(data_dir).map_err(|source| Error::Io { path: data_dir.to_owned(), source })?;
         let path = data_dir.join(FILE);
@@ -175,7 +174,7 @@ impl DataDir {
         }))
     }
 
-    /// A directory of a release that had one member only.
+    /// The identity for a directory from a release that supported only one member.
     fn unnamed() -> DataDir {
         DataDir {
             member: MemberId(1),
@@ -188,7 +187,7 @@ impl DataDir {
         }
     }
 
-    /// Writes the file, whole or not at all. It keeps its cluster version.
+    /// Writes the file atomically, preserving its cluster version.
     pub fn write(&self, data_dir: &Path) -> Result<(), Error> {
         let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
         self.write_at(data_dir, stored_version(data_dir).unwrap_or_default())
@@ -216,7 +215,7 @@ pub(super) fn stored_version(data_dir: &Path) -> Option<ClusterVersion> {
     Some(ClusterVersion(version))
 }
 
-/// Never lowers the version. One that this release lacks is an error.
+/// Never lowers the version. Fails if this release does not support it.
 pub(super) fn raise_version(data_dir: &Path, version: ClusterVersion) -> Result<(), Error> {
     if version > ClusterVersion::NEWEST {
         return Err(Error::TooNew { path: data_dir.join("store"), found: version.0 });

@@ -11,18 +11,18 @@ use super::data_dir::DataDir;
 use super::record::{MemberStore, Record};
 use crate::peers::Peers;
 
-/// Wait between tries to write its record while there is no leader.
+/// Delay between attempts to write the record while there is no leader.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Keeps one member known, and in knowledge of the others.
+/// Keeps a member's own record and its peer addresses up to date.
 pub struct Follower {
     /// This member's ID.
     pub own: MemberId,
-    /// Its data directory, which remembers where the others are.
+    /// The data directory, in which the peer addresses are persisted.
     pub data_dir: PathBuf,
-    /// What its record shall say; its standing is not its own business.
+    /// The desired content of this member's record. `standing` is ignored: the stored value is preserved.
     pub wanted: Record,
-    /// What the directory says; where the others are, for as long as this member's state knows of nobody.
+    /// The member file. Its peer addresses are used while the store has no member records.
     pub directory: DataDir,
     /// The replicated store.
     pub store: Store,
@@ -30,15 +30,15 @@ pub struct Follower {
     pub peers: Peers,
 }
 
-/// What a member does about its own record.
+/// The action that a member takes on its own record.
 #[derive(Debug, PartialEq, Eq)]
 enum Announcement {
-    /// It is true.
+    /// The record is up to date.
     Nothing,
-    /// Its state does not say yet that it is a member.
+    /// The local state does not have this member's record yet.
     Wait,
     Write(Txn),
-    /// It was a member, and is none any more.
+    /// This member was removed.
     Removed,
 }
 
@@ -65,7 +65,7 @@ fn announcement(
 }
 
 impl Follower {
-    /// Works until `shutdown`; ends before when this member was removed. When the store is closed it only waits.
+    /// Runs until `shutdown`, or until this member is removed. If the store closes, waits for `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let member_store = MemberStore::of(&self.store);
         let mut members = self.store.members();
@@ -87,10 +87,10 @@ impl Follower {
             let mut changes = match self.store.watch(member_store.range(), state.revision()) {
                 Ok(changes) => changes,
                 Err(WatchEnd::Closed) => return shutdown.cancelled().await,
-                // The state moved on between the two.
+                // The state changed between the snapshot and the watch.
                 Err(_) => continue,
             };
-            // Cancel-safe: everything is looked at anew.
+            // Cancel-safe: the next iteration reads everything again.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 _ = changes.next() => {}
@@ -100,7 +100,7 @@ impl Follower {
     }
 
     async fn write(&self, txn: Txn, shutdown: &CancellationToken) {
-        // Cancel-safe: what was proposed may still happen, and is looked at when it is started again.
+        // Cancel-safe: the proposal may still commit, and the record is checked again at the next start.
         let written = tokio::select! {
             () = shutdown.cancelled() => return,
             written = self.store.propose(txn) => written,
@@ -111,8 +111,8 @@ impl Follower {
         }
     }
 
-    /// Tells the peers' side where the others are, and remembers it: a member that loses its store finds them again by
-    /// that, and never founds a cluster of its own.
+    /// Passes the peer addresses to the transport and persists them, so that a member that loses its store rejoins its
+    /// peers instead of founding a new cluster.
     fn look_around(&mut self, records: &BTreeMap<MemberId, Record>) {
         if records.is_empty() {
             return self.peers.set_addresses(&self.directory.introduced);

@@ -23,92 +23,92 @@ use super::protocol::{
 };
 use super::version::ClusterVersion;
 
-/// Time for each part: to connect, to shake hands, to be answered.
+/// Timeout of each step: the TCP connection and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The member that is asked tries to reach this one, and waits for a majority.
+/// Allows for the member to connect back to this machine and to wait for a quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a machine asks that got no answer, or was told that none can be given now; and the wait between.
+/// Maximum attempts after a lost response or a temporary error, and the delay between them.
 const TRIES_MAX: usize = 5;
 const RETRY: Duration = Duration::from_secs(1);
-/// An answer has two PEM texts and a list of members.
+/// A response holds PEM texts and a list of members.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Why a machine did not become a member or node. Nothing was written here.
+/// Why joining as a member or node failed. Nothing was written locally.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The name has no address.
+    /// The host name does not resolve.
     #[error("cannot resolve {server}: expected the host:port of a member's API")]
     Resolve {
-        /// What was given.
+        /// The server address.
         server: String,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// Nobody answers there.
+    /// The connection could not be established.
     #[error("cannot connect to {server}: expected the host:port of a running member's API")]
     Connect {
-        /// What was given.
+        /// The server address.
         server: String,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// Somebody else answers there, or the clocks differ too much.
+    /// The TLS handshake failed: the server is not the expected one, or the clocks differ too much.
     #[error("{server} is not trusted")]
     Handshake {
-        /// What was given.
+        /// The server address.
         server: String,
-        /// What is wrong.
+        /// The TLS error.
         #[source]
         source: io::Error,
     },
-    /// The connection broke.
+    /// The connection failed during the request.
     #[error("the request to {server} failed")]
     Http {
-        /// What was given.
+        /// The server address.
         server: String,
-        /// What happened.
+        /// The HTTP error.
         #[source]
         source: hyper::Error,
     },
-    /// It took too long.
+    /// The request timed out.
     #[error("the request to {server} timed out")]
     TimedOut {
-        /// What was given.
+        /// The server address.
         server: String,
     },
-    /// It said no.
+    /// The server rejected the request.
     #[error("{server} refused: {message}")]
     Refused {
-        /// What was given.
+        /// The server address.
         server: String,
-        /// Why.
+        /// The server's error message.
         message: String,
     },
-    /// It said that it cannot now: it knows no leader, for instance.
+    /// The server is temporarily unavailable, for example because it has no leader.
     #[error("{server} cannot accept joins now: {message}")]
     Busy {
-        /// What was given.
+        /// The server address.
         server: String,
-        /// Why.
+        /// The server's error message.
         message: String,
     },
-    /// It said something else.
+    /// The response is invalid.
     #[error(
         "invalid response from {server}: check that it is the API of an Isopod member of the same release"
     )]
     Answer {
-        /// What was given.
+        /// The server address.
         server: String,
     },
-    /// TLS cannot be set up here.
+    /// The local TLS configuration failed.
     #[error("cannot set up TLS")]
     Tls(#[from] tls::Error),
 }
 
 impl Error {
-    /// Whether the answer is lost, or may be another one soon.
+    /// Whether a retry may succeed: the response was lost, or the error is temporary.
     #[doc(hidden)]
     pub fn may_pass(&self) -> bool {
         matches!(self, Error::Http { .. } | Error::TimedOut { .. } | Error::Busy { .. })
@@ -144,8 +144,8 @@ struct Refusal {
     message: String,
 }
 
-/// Asks `server` (`host:port`) to be let in as a member; again when the answer is lost: the key in the request tells the
-/// cluster that it is the same machine, whose token may be used up by then.
+/// Sends a request to join as a member to `server` (`host:port`). Retries if the response is lost: the key in the
+/// request identifies the machine, even if its token has been consumed by then.
 pub async fn join(
     server: &str,
     authority: AuthorityHash,
@@ -163,7 +163,7 @@ pub async fn join_with_version(
     join_with_intent(server, authority, request, Intent::default()).await
 }
 
-/// As [`join_with_version`], for a member that has more to do.
+/// As [`join_with_version`], and also sends the member's [`Intent`].
 #[doc(hidden)]
 pub async fn join_with_intent(
     server: &str,
@@ -201,7 +201,7 @@ async fn join_with_retries(
     }
 }
 
-/// Asks `server` (`host:port`) to be let in as a node.
+/// Sends a request to join as a node to `server` (`host:port`).
 pub async fn join_as_node(
     server: &str,
     authority: AuthorityHash,
@@ -271,7 +271,7 @@ async fn exchange(
         Ok((code, body.to_bytes()))
     };
     tokio::pin!(talk);
-    // Cancel-safe: the answer is waited for below when the connection ends first.
+    // Cancel-safe: if the connection ends first, the response is still awaited below.
     tokio::select! {
         answer = &mut talk => answer,
         ended = connection => match ended {

@@ -7,22 +7,22 @@ use jiff::Timestamp;
 use super::protocol;
 use super::token::{self, Credential, Role};
 
-/// How far the clocks of two machines may differ: certificates begin ten minutes back, and leases, tokens and events are
-/// judged by whoever looks at them.
+/// Maximum clock skew between two machines, in seconds. Certificates are backdated by ten minutes, and each machine
+/// evaluates leases, tokens and events by its own clock.
 const CLOCK_DIFFERENCE_MAX: u64 = 60;
-/// Longest name, as of a host.
+/// Maximum name length, as for host names.
 const NAME_BYTES_MAX: usize = 253;
 
-/// Somebody at the door.
+/// The credential, role and arrival time of a join request.
 pub(super) struct Entry {
     shown: Credential,
     role: Role,
-    /// When it came: a token that was valid then is.
+    /// Arrival time of the request; token expiry is checked against it.
     at: Timestamp,
 }
 
 impl Entry {
-    /// Reads what is shown; nothing is compared with the cluster's state yet.
+    /// Checks the protocol version and parses the token, without consulting the cluster's state.
     pub(super) fn read(version: u32, token: &str, role: Role) -> Result<Entry, Status> {
         if version != protocol::VERSION {
             return Err(Status::bad_request(format!(
@@ -34,17 +34,16 @@ impl Entry {
         Ok(Entry { shown, role, at: Timestamp::now() })
     }
 
-    /// What was shown.
     pub(super) fn shown(&self) -> &Credential {
         &self.shown
     }
 
-    /// The key of the token's Secret and when it was last written, if it lets its owner in.
+    /// Validates the token, and returns the key of its Secret and that key's revision.
     pub(super) fn check_token(&self, state: &Snapshot) -> Result<(Vec<u8>, Revision), Status> {
         token::check_stored(state, &self.shown, self.role, self.at).map_err(refused)
     }
 
-    /// Compares clocks.
+    /// Checks the clock skew.
     pub(super) fn check_clock(&self, theirs: i64) -> Result<(), Status> {
         clock(theirs, self.at.as_second()).map_err(Status::bad_request)
     }
@@ -66,7 +65,7 @@ fn clock(theirs: i64, ours: i64) -> Result<(), String> {
     ))
 }
 
-/// Whether `name` may be that of a `what`, member or node: one of a host.
+/// Checks that `name` is a valid host name. `what` is "member" or "node".
 pub(super) fn check_name(name: &str, what: &str) -> Result<(), String> {
     let sound = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.');
     // A node's name goes into a DNS name in its certificate.

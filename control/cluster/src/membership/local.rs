@@ -45,7 +45,8 @@ impl LocalNodes {
         Box::pin(with_quorum("enrol the node", move || self.0.assign(name, address, wanted, None)))
     }
 
-    /// The range of the Node with this name, for a node that keeps no identity on disk. `None` if there is no such Node.
+    /// The range of the Node with this name, for a node that stores no identity on disk. `None` if there is no such
+    /// Node.
     pub async fn adopt(&self, name: &str) -> Result<Option<Ipv4Net>, Status> {
         let state = self.0.newest().await?;
         let range = allocations::registered(&state, name);
@@ -79,7 +80,8 @@ impl LocalNodes {
         }))
     }
 
-    /// Whether this member has the cluster's state, and that does not give the node this range. Needs no quorum.
+    /// Whether this member has the cluster's state, and that state does not assign this range to the node. Needs no
+    /// quorum.
     #[doc(hidden)]
     pub fn lacks(&self, name: &str, range: Ipv4Net) -> bool {
         let state = self.0.store.snapshot();
@@ -92,7 +94,7 @@ impl LocalNodes {
         self.0.store.members().borrow().voters == [self.0.own]
     }
 
-    /// New certificates for an enrolled node, and what it needs to know of the cluster. Needs no quorum.
+    /// Issues new certificates for an enrolled node, and returns them with the cluster's settings. Needs no quorum.
     pub fn identity(&self, name: &str, range: Ipv4Net) -> Result<NodeResponse, Status> {
         self.0.identity(name, range)
     }

@@ -18,13 +18,13 @@ use super::record::MemberStore;
 use super::token::Role;
 use super::{Membership, allocations};
 
-/// Tries of the transaction: each means that another node joined at the same moment.
+/// Maximum attempts of the transaction. Each retry means that another node joined concurrently.
 const TRIES_MAX: usize = 16;
 /// A node that takes longer to respond through its tunnel counts as stopped.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Membership {
-    /// Lets a machine in as a node, and gives it its identity.
+    /// Admits a machine as a node, and issues its identity.
     pub(super) async fn enroll(&self, request: NodeRequest) -> Result<NodeResponse, Status> {
         let entry = Entry::read(request.version, &request.token, Role::Node)?;
         entry.check_token(&self.newest().await?)?;
@@ -103,7 +103,7 @@ impl Membership {
         }
     }
 
-    /// What is in use, other than by the node `except`.
+    /// The ranges and addresses in use, other than by the node `except`.
     pub(super) fn address_plan(&self, state: &Snapshot, except: &str) -> AddressPlan {
         let mut plan = allocations::plan(state, except);
         // A cluster that was just founded has not stored it yet.
@@ -113,7 +113,7 @@ impl Membership {
         plan
     }
 
-    /// Makes the pod range that this member was started with the cluster's. Writes at most once per run.
+    /// Stores this member's configured pod range as the cluster's. Writes at most once per run.
     pub(super) async fn store_pod_range(&self) -> Result<(), Status> {
         let Some(range) = self.pod_range else { return Ok(()) };
         let write = || async {
@@ -128,7 +128,8 @@ impl Membership {
         self.pod_range_stored.get_or_try_init(write).await.copied()
     }
 
-    /// New certificates for a node that shows its old ones. One whose object was deleted has to join again.
+    /// Issues new certificates to a node that authenticated with its old ones. A node whose object was deleted must
+    /// join again.
     pub async fn renew(&self, name: &str, _: &RenewalRequest) -> Result<RenewalResponse, Status> {
         if self.newest().await?.get(&registry::kind_of::<Node>().key("", name)).is_none() {
             return Err(Status::bad_request(format!(

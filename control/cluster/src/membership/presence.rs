@@ -28,21 +28,22 @@ use tokio_util::sync::CancellationToken;
 
 /// The annotation of a node's Lease that names its connection.
 const CONNECTION: &str = "isopod.dev/connection";
-/// What it says when that has ended.
+/// The annotation's value after the connection has ended.
 const OVER: &str = "over";
 /// The namespace of the Leases that nodes renew.
 const LEASES: &str = "kube-node-lease";
-/// So long an agent has to connect again before its Lease says that it is away.
+/// Time that an agent has to reconnect before its Lease is marked as disconnected.
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// Wait between tries to say so while there is no leader, and how often it is tried: then silence will have to do.
+/// Delay between attempts to mark the Lease while there is no leader, and the maximum attempts. After that, the node is
+/// detected by its missing Lease renewals.
 const RETRY: Duration = Duration::from_millis(200);
 const TRIES_MAX: usize = 25;
-/// Ended connections that wait to be looked at. More at once and the rest is found by its silence.
+/// Capacity of the channel of ended connections. On overflow, the nodes are detected by their missing Lease renewals.
 const ENDED_MAX: usize = 4096;
-/// A member that has known no leader for this long sends its nodes to other members.
+/// A member that has had no leader for this long disconnects its nodes, which then connect to other members.
 const ISOLATED_AFTER: Duration = Duration::from_secs(2);
 
-/// Whether the Lease says that its node's connection has ended.
+/// Whether the Lease is marked as disconnected.
 pub fn is_over(lease: &ObjectMeta) -> bool {
     connection(lease) == Some(OVER)
 }
@@ -51,12 +52,12 @@ fn connection(lease: &ObjectMeta) -> Option<&str> {
     lease.annotations.as_ref()?.get(CONNECTION).map(String::as_str)
 }
 
-/// A connection of a node. When it is dropped, it has ended.
+/// A node's connection. Dropping it reports the disconnection.
 struct Connection {
     node: String,
     number: String,
     ended: mpsc::Sender<Ended>,
-    /// This member stops: it ends its connections itself.
+    /// Cancelled when this member shuts down and closes its connections itself.
     stopping: CancellationToken,
     /// This member ended the connection because it has no quorum.
     dismissed: bool,
@@ -81,7 +82,7 @@ impl Drop for Connection {
     }
 }
 
-/// Takes connections of nodes.
+/// Accepts node connections.
 #[derive(Clone)]
 pub struct Presence {
     tunnels: Tunnels,
@@ -90,7 +91,7 @@ pub struct Presence {
     stopping: CancellationToken,
 }
 
-/// Looks after connections that have ended.
+/// Records ended connections in the nodes' Leases.
 pub struct DisconnectReporter {
     isolated: watch::Sender<bool>,
     objects: Objects,
@@ -125,7 +126,7 @@ impl Presence {
         StreamBody::new(BodyStream::new(body).take_until(isolation)).boxed_unsync()
     }
 
-    /// An answer that begins with the connection's number, on a line of its own, and ends with the connection.
+    /// Returns a response that starts with a line holding the connection ID, and stays open as long as the connection.
     pub fn connect(&self, node: &str) -> Response<ResponseBody> {
         let number = format!("{:016x}", rand::random::<u64>());
         let first = Bytes::from(format!("{number}\n"));
@@ -139,7 +140,7 @@ impl Presence {
             stopping: stopping.clone(),
         };
         let frames = futures::stream::once(std::future::ready(Ok::<_, BoxError>(Frame::data(first))));
-        // The body owns the connection: it is dropped with it.
+        // The body owns the `Connection`, so both are dropped together.
         let rest = futures::stream::once(async move {
             let isolation = isolated.wait_for(|isolated| *isolated);
             connection.dismissed = stopping.run_until_cancelled(isolation).await.is_some();
@@ -153,12 +154,12 @@ impl Presence {
 }
 
 impl DisconnectReporter {
-    /// Works until `shutdown`.
+    /// Runs until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut waiting = JoinSet::new();
         waiting.spawn(follow_quorum(self.objects.clone(), self.isolated.clone()));
         loop {
-            // Cancel-safe: channel and set keep what they hold.
+            // Cancel-safe: neither the channel nor the set loses an item.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 Some(ended) = self.ended.recv() => drop(waiting.spawn(give_up(self.objects.clone(), ended))),
@@ -185,7 +186,7 @@ async fn follow_quorum(objects: Objects, isolated: watch::Sender<bool>) {
     }
 }
 
-/// Says that a node is away, unless it has connected again meanwhile.
+/// Marks a node's Lease as disconnected, unless the node has reconnected meanwhile.
 async fn give_up(objects: Objects, Ended { node, number }: Ended) {
     tokio::time::sleep(TIMEOUT).await;
     for _ in 0..TRIES_MAX {

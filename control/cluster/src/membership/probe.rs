@@ -1,4 +1,5 @@
-//! Asks the recorded members whether a start would split the cluster. A member that does not respond counts as stopped.
+//! Queries the recorded members to check whether a start would split the cluster. A member that does not respond counts
+//! as stopped.
 
 use futures::future::join_all;
 use isopod_raft_store::Store;

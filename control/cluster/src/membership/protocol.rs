@@ -8,44 +8,44 @@ use serde::{Deserialize, Serialize};
 use super::record::Record;
 use super::version::ClusterVersion;
 
-/// Where a machine asks to become a member: POST a [`JoinRequest`]. The token is the only identity asked for.
+/// POST a [`JoinRequest`] to join as a member. The token is the only authentication.
 pub const JOIN: &str = "/isopod/v1/join";
-/// Where a machine asks to become a node: POST a [`NodeRequest`]. The token is the only identity asked for. Below it a
-/// node keeps its connection (GET `<node>/connection`, an answer that does not end) and asks for new certificates (POST a
+/// POST a [`NodeRequest`] to join as a node. The token is the only authentication. Under this path a node holds its
+/// connection open (GET `<node>/connection`, an endless response) and renews its certificates (POST a
 /// [`RenewalRequest`] to `<node>/certificates`).
 pub const NODES: &str = "/isopod/v1/nodes";
 /// GET lists the members ([`MemberList`]); DELETE below it removes one; POST to `<member>/promote` promotes one.
 pub const MEMBERS: &str = "/isopod/v1/members";
-/// POST hands over leadership ([`HandOver`]).
+/// POST transfers leadership ([`HandOver`]).
 pub const LEADER: &str = "/isopod/v1/leader";
 
 /// GET sends a snapshot of the whole store, as `isopod snapshot save` writes it.
 pub const SNAPSHOT: &str = "/isopod/v1/snapshot";
 
-/// Version of these messages; a member refuses one that it does not know.
+/// Version of these messages; a member rejects unknown versions.
 pub const VERSION: u32 = 1;
 
-/// A machine that wants to be a member.
+/// A request to join as a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinRequest {
-    /// [`VERSION`] of the asking side.
+    /// The client's [`VERSION`].
     pub version: u32,
-    /// Id and secret of the token.
+    /// ID and secret of the token.
     pub token: String,
-    /// What it wants to be called.
+    /// The requested member name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// `host:port` where the other members shall reach it.
+    /// `host:port` at which the other members reach it.
     pub peer_address: String,
     /// `host:port` of its API.
     pub api_address: String,
     /// Its clock: seconds since 1970.
     pub time: i64,
-    /// The range of Service addresses that it was told, when it was.
+    /// Its configured range of Service addresses, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_cidr: Option<String>,
-    /// Drawn at random. Whoever asks again with the same key, because the answer did not arrive, is the same machine.
+    /// A random key that identifies the machine if it repeats the request after a lost response.
     #[serde(default)]
     pub key: String,
 }
@@ -61,69 +61,69 @@ pub(super) struct VersionedJoinRequest {
     pub(super) max_cluster_version: ClusterVersion,
 }
 
-/// The field beside those of a [`JoinResponse`] that has the cluster's version. The first releases do not send it.
+/// The extra field in a [`JoinResponse`] body that holds the cluster version. The first releases do not send it.
 pub(super) const CLUSTER_VERSION: &str = "clusterVersion";
 
-/// What a new member is told.
+/// The response to a [`JoinRequest`].
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinResponse {
-    /// The cluster's number, in hexadecimal digits.
+    /// The cluster's ID, in hexadecimal.
     pub cluster: String,
-    /// Its own number.
+    /// The new member's ID.
     pub member: u64,
-    /// Its name.
+    /// The new member's name.
     pub name: String,
-    /// Certificate of the cluster's authority, PEM.
+    /// The cluster's CA certificate, PEM.
     pub authority_pem: String,
-    /// Key of the cluster's authority, PEM.
+    /// The cluster's CA key, PEM.
     pub authority_key_pem: String,
-    /// The key that the cluster's ServiceAccount tokens are signed with, PEM, where there is one.
+    /// The signing key for ServiceAccount tokens, PEM, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account_key_pem: Option<String>,
     /// The cluster's range of Service addresses.
     pub service_cidr: String,
-    /// All members, with itself.
+    /// All members, including the new one.
     pub members: BTreeMap<u64, Record>,
-    /// What the person should know.
+    /// A warning for the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
-/// A machine that wants to be a node.
+/// A request to join as a node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeRequest {
-    /// [`VERSION`] of the asking side.
+    /// The client's [`VERSION`].
     pub version: u32,
-    /// Id and secret of the token.
+    /// ID and secret of the token.
     pub token: String,
     /// The name of its Node object.
     pub name: String,
-    /// Its address, which must lie outside the cluster's ranges.
+    /// Its address, which must be outside the cluster's ranges.
     pub address: IpAddr,
     /// Its clock: seconds since 1970.
     pub time: i64,
-    /// The range of pod addresses that it was told, when it was.
+    /// Its configured range of pod addresses, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_cidr: Option<String>,
 }
 
-/// What a new node is told.
+/// The response to a [`NodeRequest`].
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeResponse {
-    /// Certificate of the cluster's authority, PEM.
+    /// The cluster's CA certificate, PEM.
     pub authority_pem: String,
-    /// The certificate that it shows to the API, PEM.
+    /// The node's client certificate for the API, PEM.
     pub client_certificate_pem: String,
-    /// Its key, PEM.
+    /// The client certificate's key, PEM.
     pub client_key_pem: String,
-    /// The certificate of its own server, PEM.
+    /// The node's server certificate, PEM.
     pub server_certificate_pem: String,
-    /// Its key, PEM.
+    /// The server certificate's key, PEM.
     pub server_key_pem: String,
-    /// The range of its pods' addresses; no other node has any of them.
+    /// The node's pod range, which overlaps no other node's.
     pub pod_cidr: String,
     /// The cluster's range of Service addresses.
     pub service_cidr: String,
@@ -131,39 +131,39 @@ pub struct NodeResponse {
     pub servers: Vec<String>,
 }
 
-/// A node whose certificates near their end; it shows them.
+/// A request to renew a node's certificates, authenticated by the current ones.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RenewalRequest {
-    /// Its address. Only members of earlier releases put it into the certificate.
+    /// The node's address. Only members of earlier releases put it into the certificate.
     pub address: IpAddr,
 }
 
-/// What it is given.
+/// The response to a [`RenewalRequest`].
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RenewalResponse {
-    /// The certificate that it shows to the API, PEM.
+    /// The node's client certificate for the API, PEM.
     pub client_certificate_pem: String,
-    /// Its key, PEM.
+    /// The client certificate's key, PEM.
     pub client_key_pem: String,
-    /// The certificate of its own server, PEM.
+    /// The node's server certificate, PEM.
     pub server_certificate_pem: String,
-    /// Its key, PEM.
+    /// The server certificate's key, PEM.
     pub server_key_pem: String,
 }
 
-/// All members, as the leader sees them when it can be asked.
+/// All members, as reported by the leader if it is reachable.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberList {
-    /// The cluster's number, in hexadecimal digits.
+    /// The cluster's ID, in hexadecimal.
     pub cluster: String,
     /// The Raft term.
     pub term: u64,
-    /// The members, by number.
+    /// The members, ordered by ID.
     pub members: Vec<MemberView>,
-    /// What the person should know.
+    /// A warning for the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -172,96 +172,96 @@ pub struct MemberList {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberView {
-    /// Its number.
+    /// Its ID.
     pub id: u64,
     /// Its name.
     pub name: String,
     /// Whether it votes.
     pub role: MemberRole,
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub leader: bool,
-    /// How it is.
+    /// Its health or membership state.
     pub state: MemberState,
-    /// The newest revision that it has applied; `None` when it did not say in time.
+    /// The newest revision that it has applied; `None` if it did not respond in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// Log entries that it has not confirmed; known to the leader only.
+    /// Number of log entries that it has not acknowledged; known only to the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<u64>,
-    /// Where other members reach it.
+    /// Its address for Raft traffic.
     pub peer_address: String,
-    /// Where its API is.
+    /// The address of its API.
     pub api_address: String,
-    /// The way to it from the member that made the list.
+    /// The connection to it from the member that built the list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Link>,
 }
 
-/// The way from one member to another, since the first was started.
+/// Status of the connection from one member to another. The counters start when the sender starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Link {
-    /// Whether messages are taken now.
+    /// Whether the peer currently accepts messages.
     pub connected: bool,
-    /// Bytes handed to the connection.
+    /// Bytes passed to the connection.
     pub sent_bytes: u64,
-    /// Bytes dropped because the other side was slow or away.
+    /// Bytes dropped because the peer was slow or unreachable.
     pub dropped_bytes: u64,
 }
 
-/// What a member may do.
+/// A member's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum MemberRole {
-    /// It votes, and its disk counts for writes.
+    /// Votes, and counts towards the quorum for writes.
     Voter,
-    /// It gets everything and decides nothing.
+    /// Replicates the log but does not vote.
     Learner,
-    /// It takes no part yet, or no more.
+    /// Not in the Raft configuration: not yet added, or already removed.
     None,
 }
 
-/// How a member is.
+/// A member's health or membership state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum MemberState {
-    /// It answers.
+    /// It responds.
     Healthy,
-    /// It has not answered for some time.
+    /// It has not responded for some time.
     Silent,
-    /// It is being sent the state.
+    /// It is receiving a snapshot.
     Syncing,
-    /// It has joined and does not take part yet.
+    /// It has joined but is not in the Raft configuration yet.
     Joining,
-    /// It is being taken out.
+    /// It is being removed.
     Leaving,
-    /// Only the leader knows, and the leader cannot be asked or was elected a moment ago.
+    /// The leader is unreachable or was only just elected, and no other member has this information.
     Unknown,
 }
 
-/// Whom to hand over leadership to.
+/// A request to transfer leadership.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HandOver {
-    /// Name or number; `None` for the one that is furthest.
+    /// Name or ID of the target; `None` selects the most up-to-date voter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
 }
 
-/// What was done, in words.
+/// The result of a membership operation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Done {
-    /// The member that it was done to, or that leads now.
+    /// The ID of the affected member, or of the new leader.
     pub member: u64,
     /// Its name.
     pub name: String,
-    /// What the person should know.
+    /// A warning for the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
-/// What to say about a number of voters; only odd ones are worth having.
+/// A warning about the number of voters, if any. An even number adds no fault tolerance.
 pub fn advice(voters: usize) -> Option<String> {
     (voters >= 2 && voters.is_multiple_of(2)).then(|| {
         format!(

@@ -17,7 +17,7 @@ pub const DEFAULT_SERVICE_CIDR: &str = "127.43.0.0/16";
 pub const PREFIX_MAX: u8 = 28;
 /// The format of the stored [`PodRange`].
 const VERSION: u32 = 1;
-/// Ranges that hide no host of the internet: loopback, RFC 1918, RFC 6598 and RFC 2544.
+/// Ranges that shadow no public address: loopback, RFC 1918, RFC 6598 and RFC 2544.
 const USABLE: [Ipv4Net; 6] =
     [net(127, 0, 8), net(10, 0, 8), net(172, 16, 12), net(192, 168, 16), net(100, 64, 10), net(198, 18, 15)];
 
@@ -148,7 +148,7 @@ impl AddressPlan {
         }
     }
 
-    /// Checks that a machine's address lies in no range.
+    /// Checks that a machine's address is outside all ranges.
     pub fn check_address(&self, address: IpAddr) -> Result<(), RangeError> {
         let IpAddr::V4(address) = address.to_canonical() else { return Ok(()) };
         let conflict = self.overlapping(address.into()).find_map(|(owner, range)| match owner {

@@ -11,23 +11,23 @@ use tokio_util::sync::CancellationToken;
 use super::holds;
 use super::record::{DesiredState, MemberStore, Record};
 
-/// A learner that lacks no more than this many entries has caught up: they arrive within a round trip or two.
+/// A learner at most this many entries behind has caught up: they arrive within a round trip or two.
 const CAUGHT_UP: u64 = 256;
-/// How often a learner's progress is looked at, and a step that failed is tried again.
+/// Interval for polling a learner's progress and for retrying a failed step.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// What is to be done next.
+/// One reconciliation step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Take part in what is decided.
+    /// Change the Raft configuration.
     Change(MembershipChange),
-    /// Let another one lead, which then takes this member out.
+    /// Transfer leadership, so that the new leader can remove this member.
     HandOver,
-    /// It is out: remove its record.
+    /// The member has left the configuration: delete its record.
     Forget(MemberId),
 }
 
-/// The next step from what is to what the records say; `None` when they agree or nothing can be done now.
+/// The next step towards the state in the records; `None` if they agree or no step is possible now.
 pub(crate) fn plan(
     own: MemberId,
     records: &BTreeMap<MemberId, Record>,
@@ -56,7 +56,8 @@ pub(crate) fn plan(
     records.iter().find_map(step)
 }
 
-/// Works until `shutdown`, or until this member no longer leads in `term`: then its steps do nothing.
+/// Runs until `shutdown`. Deleting a record takes effect only in `term`; other steps are forwarded to the current
+/// leader.
 pub async fn run(own: MemberId, term: u64, store: Store, shutdown: CancellationToken) {
     let member_store = MemberStore::of(&store);
     let mut members = store.members();
@@ -65,7 +66,7 @@ pub async fn run(own: MemberId, term: u64, store: Store, shutdown: CancellationT
         let mut changes = match store.watch(member_store.range(), state.revision()) {
             Ok(changes) => changes,
             Err(WatchEnd::Closed) => return shutdown.cancelled().await,
-            // The state moved on between the two.
+            // The state changed between the snapshot and the watch.
             Err(_) => continue,
         };
         let (mut records, progress) = (member_store.all(&state), store.progress());
@@ -86,7 +87,7 @@ pub async fn run(own: MemberId, term: u64, store: Store, shutdown: CancellationT
         let pause = async {
             if is_settled { std::future::pending().await } else { tokio::time::sleep(PERIOD).await }
         };
-        // Cancel-safe: everything is looked at anew.
+        // Cancel-safe: the next iteration reads everything again.
         tokio::select! {
             () = shutdown.cancelled() => return,
             _ = changes.next() => {}
@@ -103,7 +104,7 @@ async fn carry_out(
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     match step {
         Step::Change(change) => match store.change_membership(change).await {
-            // Somebody was faster.
+            // The change was already made concurrently.
             Ok(()) | Err(MembershipError::NotAMember { .. } | MembershipError::IsAVoter { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         },

@@ -1,7 +1,7 @@
-//! Member records, stored as JSON at `/isopod/<cluster>/members/<number>`, and the next free member number.
+//! Member records, stored as JSON at `/isopod/<cluster>/members/<ID>`, and the next free member ID.
 //!
-//! Numbers are never reused: a number below the next free one without a record belongs to a removed member. A restored
-//! or recovered store is a new cluster and starts without records.
+//! IDs are never reused: an ID below the next free one without a record belongs to a removed member. A restored or
+//! recovered store is a new cluster and starts without records.
 
 use std::collections::BTreeMap;
 
@@ -9,38 +9,39 @@ use bytes::Bytes;
 use isopod_raft_store::{ClusterId, Compare, KeyRange, MemberId, Op, Revision, Snapshot, Store, Txn};
 use serde::{Deserialize, Serialize};
 
-/// Prefix of what the store keeps for a cluster; its number follows.
+/// Prefix of a cluster's keys; the cluster ID follows.
 const CLUSTERS: &str = "/isopod/";
-/// Below that: the records, and the next number.
+/// Key suffixes of the records and of the next free ID.
 const MEMBERS: &str = "members/";
 const NEXT: &str = "next-member";
 
-/// What is known of a member.
+/// A member's stored record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// By this people call it; unique among the members.
+    /// The member's name, unique in the cluster.
     pub name: String,
-    /// `host:port` where the other members reach it; empty for a member that has no others.
+    /// `host:port` at which the other members reach it; empty for a member that has no peers.
     pub peer_address: String,
     /// `host:port` of its API.
     pub api_address: String,
-    /// Whether it shall stay.
+    /// Whether it stays or is being removed.
     #[serde(default)]
     pub standing: DesiredState,
-    /// Who asked for it, until the member writes its own: whoever shows the same token and key gets the same answer.
+    /// Hash of the join token and key, until the member rewrites its record. A repeated request with both gets the same
+    /// response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<String>,
 }
 
-/// Whether a member shall stay one.
+/// The desired membership state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum DesiredState {
-    /// It shall.
+    /// The member stays in the cluster.
     #[default]
     Stays,
-    /// It is to be taken out.
+    /// The member is to be removed.
     Leaves,
 }
 
@@ -49,17 +50,17 @@ pub enum DesiredState {
 pub struct MemberStore(ClusterId);
 
 impl MemberStore {
-    /// Of the cluster that the store belongs to.
+    /// The records of the cluster that `store` belongs to.
     pub fn of(store: &Store) -> MemberStore {
         MemberStore(store.cluster())
     }
 
-    /// The range of all records, to be watched.
+    /// The key range of all records, for watches.
     pub fn range(self) -> KeyRange {
         KeyRange::prefix(self.prefix())
     }
 
-    /// All members that have a record. One that cannot be read is left out and logged.
+    /// All members that have a record. An unreadable record is logged and skipped.
     pub fn all(self, state: &Snapshot) -> BTreeMap<MemberId, Record> {
         let prefix = self.prefix();
         let records = state.range(&self.range()).filter_map(|(key, entry)| {
@@ -75,19 +76,19 @@ impl MemberStore {
         records.collect()
     }
 
-    /// One record, and when it was last written.
+    /// One record, and the revision of its last write.
     pub fn get(self, state: &Snapshot, member: MemberId) -> Option<(Record, Revision)> {
         let entry = state.get(&self.key(member))?;
         Some((serde_json::from_slice(&entry.value).ok()?, entry.modified))
     }
 
-    /// Whether the member was one, and was removed.
+    /// Whether the member once belonged to the cluster and was removed.
     pub fn is_removed(self, state: &Snapshot, member: MemberId) -> bool {
         self.next(state).is_some_and(|(next, _)| member.0 < next) && state.get(&self.key(member)).is_none()
     }
 
-    /// The first member of a cluster writes itself down; holds only while there is no record at all. What the state
-    /// still says of members of the cluster that it comes from goes.
+    /// The transaction that writes the first member's record; it holds only while there are no records. It also deletes
+    /// the records inherited from a previous cluster.
     pub(crate) fn found(self, state: &Snapshot, own: MemberId, record: &Record) -> Txn {
         let mut ops = vec![self.put_next(own.0 + 1), Op::Put(self.key(own), encode(record))];
         let others = state.range(&KeyRange::prefix(CLUSTERS)).map(|(key, _)| key);
@@ -102,8 +103,8 @@ impl MemberStore {
         (rest == NEXT || rest.starts_with(MEMBERS)) && cluster != self.0.to_string()
     }
 
-    /// The number of a new member, and the transaction that makes it one. `None` while the first has not written itself
-    /// down.
+    /// Returns a new member's ID and the transaction that adds it. `None` until the first member has written its
+    /// record.
     pub(crate) fn admit(self, state: &Snapshot, record: &Record) -> Option<(MemberId, Txn)> {
         let (number, modified) = self.next(state)?;
         let member = MemberId(number);
@@ -148,13 +149,13 @@ impl MemberStore {
     }
 }
 
-/// The member that a person means by its name or number.
+/// Finds a member by name or ID.
 pub(crate) fn find(records: &BTreeMap<MemberId, Record>, word: &str) -> Option<MemberId> {
     let by_name = records.iter().find(|(_, record)| record.name == word).map(|(member, _)| *member);
     by_name.or_else(|| word.parse().ok().map(MemberId).filter(|member| records.contains_key(member)))
 }
 
-/// The member whose record was asked for with this token and key.
+/// The member whose record was created by a request with this token and key.
 pub(crate) fn asked_by(records: &BTreeMap<MemberId, Record>, proof: &str) -> Option<MemberId> {
     let is_it =
         |record: &Record| record.asked_by.as_deref() == Some(proof) && record.standing == DesiredState::Stays;

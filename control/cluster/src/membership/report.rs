@@ -20,17 +20,17 @@ use super::protocol::{self, Link, MEMBERS, MemberList, MemberRole, MemberState, 
 use super::record::{DesiredState, MemberStore, Record};
 use crate::peers::PeerStatus;
 
-/// How long the leader may take before a member answers with what it knows itself.
+/// Timeout for a request to the leader, after which a member responds with its local view.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long each may take to say how far it is.
+/// Timeout for fetching each member's revision.
 const REVISION_TIMEOUT: Duration = Duration::from_millis(500);
 const LIST_BYTES_MAX: usize = 1 << 20;
 
-/// Asks the API of other members, as a member.
+/// A client for other members' APIs, authenticated as a member.
 pub struct LeaderClient(Client<HttpsConnector<HttpConnector>, Empty<Bytes>>);
 
 impl LeaderClient {
-    /// A client that shows the member's certificate and trusts the cluster's authority only.
+    /// Creates a client that presents the member's certificate and trusts only the cluster's CA.
     pub fn new(tls: rustls::ClientConfig) -> LeaderClient {
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().build();
         LeaderClient(Client::builder(TokioExecutor::new()).build(connector))
@@ -40,8 +40,8 @@ impl LeaderClient {
         self.get(address, MEMBERS).await.ok().flatten()
     }
 
-    /// Asks a member for what it knows itself, so that two members never ask each other in circles. `None` for a 404. An
-    /// error has all of its causes.
+    /// Requests a member's local view, so that requests never loop between members. `None` for a 404. An error includes
+    /// all of its causes.
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
         address: &str,
@@ -68,7 +68,7 @@ impl LeaderClient {
 }
 
 impl Membership {
-    /// All members, as the leader sees them, or as this one does when the leader cannot be asked.
+    /// All members, as the leader sees them, or as this member does if the leader is unreachable.
     pub async fn list(&self) -> MemberList {
         let own = self.list_here();
         let leader = self.store.leadership().borrow().leader;
@@ -85,7 +85,7 @@ impl Membership {
         list
     }
 
-    /// How far a member is, as it says itself; those that are silent are not waited for.
+    /// Fetches a member's revision from that member. Skips unresponsive members.
     async fn revision(&self, member: &MemberView) -> Option<u64> {
         if member.id == self.own.0 {
             return Some(self.store.snapshot().revision().0);
@@ -134,7 +134,7 @@ impl Membership {
         let state = match known {
             _ if record.standing == DesiredState::Leaves => MemberState::Leaving,
             _ if !members.contains(member) => MemberState::Joining,
-            // Whoever answers the question is well.
+            // The member that handles the request is healthy.
             _ if member == self.own => MemberState::Healthy,
             None => MemberState::Unknown,
             Some(progress) if progress.is_receiving_snapshot => MemberState::Syncing,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use isopod_raft_store::{OpenError, disk};
 use jiff::Timestamp;
 
-/// Has the key of a join in progress, with which the same machine can repeat it.
+/// The file that holds the key of a join in progress, with which the same machine can repeat it.
 pub const JOIN_KEY: &str = "join.key";
 /// Names the recovery flag that the last start acted on.
 pub const USED_FLAG: &str = "recovery-flag";
@@ -28,7 +28,7 @@ const PARTS: [&str; 10] = [
     JOIN_KEY,
     USED_FLAG,
 ];
-/// Files that no other program's directory has.
+/// Files that identify a directory as a member's.
 const SIGNS: [&str; 5] = ["member.json", "store/lock", "pki/ca.key", JOIN_KEY, STAGING];
 
 /// Why a reset failed.
@@ -57,7 +57,7 @@ pub fn check_finished(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the subdirectory that has the state now. It is a complete data directory of the former member. Blocks.
+/// Returns the subdirectory that now holds the state. It is a complete data directory of the former member. Blocks.
 pub fn reset(data_dir: &Path) -> Result<PathBuf, Error> {
     let exists = |name: &&str| data_dir.join(name).try_exists();
     if !SIGNS.iter().map(exists).collect::<io::Result<Vec<_>>>()?.contains(&true) {

@@ -179,18 +179,18 @@ pub fn error(status: Status) -> Response<ResponseBody> {
     json(StatusCode::from_u16(status.code).unwrap_or_default(), status.to_json())
 }
 
-/// Whether anybody may ask this: the token is then what counts.
+/// Whether the route needs no authenticated caller, because the join token authorizes it.
 pub fn is_open(method: &Method, path: &str) -> bool {
     method == Method::POST && (path == JOIN || path == NODES)
 }
 
-/// The answer to a caller who may not ask.
+/// The response to an unauthorized caller.
 pub fn denied(why: &str) -> Response<ResponseBody> {
     let status = Status::forbidden(GroupResource { group: "", resource: "" }, "", why);
     json(StatusCode::FORBIDDEN, status.to_json())
 }
 
-/// The response that makes a node turn to another member.
+/// The response that makes a node switch to another member.
 pub fn isolated() -> Response<ResponseBody> {
     json(StatusCode::SERVICE_UNAVAILABLE, Status::unavailable("this member has no quorum").to_json())
 }

@@ -11,11 +11,11 @@ use isopod_kubelet_client::body::{BoxError, ResponseBody};
 use isopod_raft_store::Store;
 use tokio::sync::mpsc;
 
-/// Size of the pieces, and how many wait for the client at most.
+/// Chunk size, and the maximum number of chunks queued for the client.
 const PIECE_BYTES: usize = 256 << 10;
 const PIECES_MAX: usize = 8;
 
-/// Hands what is written to the body of the answer; waits when the client is slow.
+/// Passes written bytes to the response body; blocks while the client is slow.
 struct ChunkWriter {
     gathered: BytesMut,
     sender: mpsc::Sender<Result<Bytes, BoxError>>,
@@ -39,19 +39,19 @@ impl Write for ChunkWriter {
     }
 }
 
-/// Sends a state that has every write acknowledged before the request. An answer that breaks off is no snapshot: whoever
-/// receives it checks the whole file.
+/// Streams a state that includes every write acknowledged before the request. The response may be truncated, so the
+/// receiver must verify the whole file.
 pub(super) fn answer(store: Store) -> Response<ResponseBody> {
     let (sender, pieces) = mpsc::channel(PIECES_MAX);
     let saving = async move {
         let into = ChunkWriter { gathered: BytesMut::new(), sender: sender.clone() };
         if let Err(error) = store.save(into).await {
             tracing::warn!(error = &error as &dyn std::error::Error, "failed to send a snapshot");
-            // Nobody may be there to be told.
+            // The client may have disconnected.
             sender.send(Err(error.into())).await.ok();
         }
     };
-    // The body owns the work: a client that goes away ends both.
+    // The body owns the work, so a client that disconnects ends it.
     let received = futures::stream::unfold(pieces, |mut pieces| async {
         let piece = pieces.recv().await?;
         Some((Some(piece), pieces))
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!((saved.keys, saved.revision), (20, store.snapshot().revision()));
         stop.cancel();
         running.await.unwrap().unwrap();
-        // Without a leader to confirm that it is the newest, there is none.
+        // A snapshot fails without a leader to confirm that the state is current.
         assert!(answer(store).into_body().collect().await.is_err());
     }
 }

@@ -22,7 +22,7 @@ use sha2::{Digest as _, Sha256};
 pub const NAMESPACE: &str = "kube-system";
 /// Type of the Secrets.
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// What their names begin with; the rest is the token's id.
+/// Prefix of the Secrets' names; the token's ID follows.
 pub const NAME_PREFIX: &str = "bootstrap-token-";
 
 const ID_CHARS: usize = 6;
@@ -34,17 +34,17 @@ const ID: &str = "token-id";
 const DIGEST: &str = "token-secret-sha256";
 const EXPIRATION: &str = "expiration";
 
-/// What a token lets in.
+/// The role that a token grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// One member of the control plane.
     Server,
-    /// Nodes, as many as come before it expires.
+    /// Any number of nodes, until the token expires.
     Node,
 }
 
 impl Role {
-    /// The word that people use.
+    /// The role's user-facing name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Role::Server => "server",
@@ -61,10 +61,10 @@ impl Role {
     }
 }
 
-/// The half of a token that the cluster checks.
+/// The part of a token that the cluster checks.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credential {
-    /// Which token it is; no secret.
+    /// The token's ID, which is not secret.
     pub id: String,
     secret: String,
 }
@@ -72,41 +72,41 @@ pub struct Credential {
 /// A whole token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// What is shown to the cluster.
+    /// The credential that is sent to the cluster.
     pub credential: Credential,
-    /// What the cluster must show.
+    /// The hash of the CA certificate that the cluster must present.
     pub authority: AuthorityHash,
 }
 
-/// A text that is no token.
+/// The text is not a valid token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is not a join token: `isopod token create` prints one, of the form <id>.<secret>.<hash>")]
 pub struct NotAToken;
 
-/// Why a token does not let its owner in.
+/// Why a token was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// There is none of this id, or its secret is another.
+    /// No token has this ID, or the secret does not match.
     #[error(
         "unknown token: it was mistyped, already used or deleted; `isopod token create` on a machine of the cluster creates a new one"
     )]
     Unknown,
-    /// Its time is over.
+    /// The token has expired.
     #[error("the token expired at {at}; `isopod token create` on a machine of the cluster creates a new one")]
     Expired {
-        /// When it did.
+        /// The expiry time.
         at: Timestamp,
     },
-    /// It lets in something else.
+    /// The token grants a different role.
     #[error("the token is not for a {}; create one with `isopod token create --role {}`", .wanted.as_str(), .wanted.as_str())]
     OtherRole {
-        /// What was asked for.
+        /// The requested role.
         wanted: Role,
     },
 }
 
 impl Credential {
-    /// A new one, drawn at random.
+    /// Generates a random credential.
     pub fn draw() -> Credential {
         Credential { id: draw(ID_CHARS), secret: draw(SECRET_CHARS) }
     }
@@ -165,7 +165,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// The Secret that stands for a token.
+/// Builds the Secret that stores a token.
 pub fn secret(credential: &Credential, role: Role, expires: Timestamp) -> Secret {
     let data = [
         (ID, credential.id.clone()),
@@ -187,18 +187,18 @@ pub fn secret(credential: &Credential, role: Role, expires: Timestamp) -> Secret
     }
 }
 
-/// What a stored token says of itself.
+/// The non-secret fields of a stored token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenInfo {
-    /// Its id.
+    /// The token's ID.
     pub id: String,
-    /// The roles it lets in.
+    /// The roles that it grants.
     pub roles: Vec<Role>,
-    /// When it stops to; `None` for one that says nothing readable, which lets nobody in.
+    /// The expiry time; `None` if it is missing or unreadable, which makes the token invalid.
     pub expires: Option<Timestamp>,
 }
 
-/// Reads a token's Secret; `None` for one that is not of that type.
+/// Reads a token's Secret; `None` if the Secret has another type.
 pub fn describe(secret: &Secret) -> Option<TokenInfo> {
     if secret.type_.as_deref() != Some(SECRET_TYPE) {
         return None;
@@ -227,7 +227,7 @@ pub fn check(secret: &Secret, shown: &Credential, wanted: Role, now: Timestamp) 
     if described.roles.contains(&wanted) { Ok(()) } else { Err(TokenError::OtherRole { wanted }) }
 }
 
-/// The key of a token's Secret and when it was last written, if the token lets its owner in.
+/// Validates a token, and returns the key of its Secret and that key's revision.
 pub(crate) fn check_stored(
     state: &Snapshot,
     shown: &Credential,
@@ -241,7 +241,7 @@ pub(crate) fn check_stored(
     Ok((key, entry.modified))
 }
 
-/// What tells the machine that used a token from all others: the hash of the token and of its own key.
+/// Identifies the machine that used a token: the hash of the token and the machine's key.
 pub(crate) fn proof(shown: &Credential, key: &str) -> String {
     digest(&format!("{shown}.{key}"))
 }
@@ -254,7 +254,7 @@ fn digest(secret: &str) -> String {
     AuthorityHash(Sha256::digest(secret.as_bytes()).into()).to_string()
 }
 
-/// Takes as long whichever byte differs.
+/// Constant-time comparison.
 fn same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.iter().zip(other).fold(0, |differing, (a, b)| differing | (a ^ b)) == 0
 }

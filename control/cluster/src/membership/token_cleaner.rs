@@ -9,16 +9,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::token::{self, NAMESPACE};
 
-/// So long whoever shows one is told that it expired; later, that nobody knows it.
+/// How long an expired token is retained, so that it is reported as expired instead of unknown.
 const KEPT: Duration = Duration::from_secs(3600);
-/// How often they are looked for.
+/// Interval between scans for expired tokens.
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// Deletes old tokens until `shutdown`.
 pub async fn run(objects: Objects, shutdown: CancellationToken) {
     let mut ticks = tokio::time::interval(PERIOD);
     loop {
-        // Cancel-safe: a tick that is not taken comes again.
+        // Cancel-safe: no tick is lost.
         tokio::select! {
             () = shutdown.cancelled() => return,
             _ = ticks.tick() => clean(&objects, Timestamp::now()).await,
@@ -31,7 +31,7 @@ async fn clean(objects: &Objects, now: Timestamp) {
     for secret in secrets.iter().filter(|secret| is_old(secret, now)) {
         let name = secret.metadata.name.as_deref().unwrap_or_default();
         let options = DeleteOptions { uid: secret.metadata.uid.clone(), ..DeleteOptions::default() };
-        // One that cannot be deleted now is looked at again in a minute.
+        // A failed deletion is retried in the next scan.
         let _ = objects.delete::<Secret>(NAMESPACE, name, &options).await;
     }
 }

@@ -1,7 +1,7 @@
 //! Raises the cluster version once every member supports a newer one, and serves the members' status.
 //!
-//! The leader asks each running member. A stored announcement would not do: an earlier release, to which a member was
-//! rolled back, would leave it in place.
+//! The leader queries each running member. A stored announcement would be unsafe: after a member's rollback, the
+//! earlier release would leave it in place.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::record::{MemberStore, Record};
 use super::version::{self, ClusterVersion};
 use super::{Membership, serve};
 
-/// GET returns a [`MemberReport`] for each member; with `?from=here`, the [`MemberStatus`] of the one that is asked.
+/// GET returns a [`MemberReport`] for each member; with `?from=here`, the [`MemberStatus`] of the responding member.
 pub const STATUS: &str = "/isopod/v1/status";
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ pub struct MemberStatus {
     pub open_files_max: Option<u64>,
     /// IDs of the members to which it has no Raft connection.
     pub disconnected: Vec<u64>,
-    /// Its part in the key-value group; `None` from a release that does not report it.
+    /// Its status in the key-value group; `None` from a release that does not report it.
     pub key_value: Option<KeyValueStatus>,
 }
 
@@ -83,11 +83,11 @@ pub struct MemberReport {
     pub id: u64,
     /// Its name and addresses.
     pub record: Record,
-    /// Its status, or why it gave none.
+    /// Its status, or the error from requesting it.
     pub status: Result<MemberStatus, String>,
 }
 
-/// One member's part in upgrades. Cloning is cheap.
+/// One member's upgrade state. Cloning is cheap.
 #[derive(Clone)]
 pub struct Upgrades {
     membership: Arc<Membership>,
@@ -108,7 +108,7 @@ impl Upgrades {
         self.key_value.get_or_init(|| source);
     }
 
-    /// Asks every member for its status.
+    /// Requests every member's status.
     #[doc(hidden)]
     pub async fn members(&self) -> Vec<MemberReport> {
         self.reports(&self.membership.store.snapshot()).await
@@ -126,7 +126,8 @@ impl Upgrades {
         Router::new().route(STATUS, get(status)).with_state(self.clone())
     }
 
-    /// Keeps the data directory marked with the cluster's version, and raises that while this member leads.
+    /// Keeps the data directory marked with the cluster version, and raises the version while this member is the
+    /// leader.
     pub async fn run(self, shutdown: CancellationToken) {
         shutdown.run_until_cancelled(Box::pin(self.follow())).await;
     }
@@ -159,7 +160,7 @@ impl Upgrades {
         let Some(agreed) = agreed(&reports).filter(|agreed| *agreed > version::current(state)) else {
             return;
         };
-        // A member that joined meanwhile was not asked.
+        // A member that joined meanwhile was not queried.
         let same_members = Compare::RangeUnchanged(MemberStore::of(store).range(), state.revision());
         let txn =
             Txn { compares: vec![version::unchanged(state), same_members], ops: vec![version::put(agreed)] };
@@ -209,7 +210,7 @@ impl Upgrades {
     }
 }
 
-/// The newest version that all members support; `None` if there are none, or one did not say.
+/// The newest version that all members support; `None` if there are no members, or one did not report.
 fn agreed(reports: &[MemberReport]) -> Option<ClusterVersion> {
     reports.iter().map(|report| Some(report.status.as_ref().ok()?.max_cluster_version)).min().flatten()
 }

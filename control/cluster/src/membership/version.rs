@@ -70,7 +70,7 @@ pub async fn reached(store: &Store, needed: ClusterVersion) {
     }
 }
 
-/// The version that a data directory is marked with. It follows [`current`] by a moment, and needs no open store.
+/// The version that a data directory is marked with. It lags [`current`] briefly, and needs no open store.
 pub fn recorded(data_dir: &Path) -> ClusterVersion {
     data_dir::stored_version(data_dir).unwrap_or_default()
 }

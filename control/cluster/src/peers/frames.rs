@@ -10,15 +10,15 @@ use http_body::{Body, Frame};
 
 use super::queue::Queue;
 
-/// Largest message: the largest transaction with its envelope, and room to spare. A length beyond it is no message of
-/// ours.
+/// Maximum message size: the largest transaction with its envelope, plus a margin. A greater length is a protocol
+/// error.
 pub(super) const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// Messages up to this are copied together into one piece, larger ones are sent from where they lie.
+/// Messages up to this size are copied into a shared chunk; larger ones are sent without copying.
 const SMALL_BYTES: usize = 16 << 10;
-/// Size of such a piece, about.
+/// Approximate size of such a chunk.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// The outgoing stream: the body of a request that ends only with its connection.
@@ -61,13 +61,13 @@ impl Body for Outbox {
     }
 }
 
-/// Cuts a stream into messages again.
+/// Splits a stream into messages.
 #[derive(Default)]
 pub(super) struct Parser {
     rest: BytesMut,
 }
 
-/// The stream is not one of messages.
+/// A length prefix exceeds the maximum message size.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a message of {length} bytes exceeds the size limit")]
 pub(super) struct TooLong {
@@ -79,7 +79,7 @@ impl Parser {
         self.rest.extend_from_slice(data);
     }
 
-    /// The next whole message. Room is taken for what has come only, never for what is announced.
+    /// The next complete message. Allocates only for received bytes, never for the announced length.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, TooLong> {
         let Some(mut header) = self.rest.get(..LENGTH_BYTES) else { return Ok(None) };
         let length = header.get_u32_le() as usize;
@@ -112,7 +112,7 @@ mod tests {
         let mut received = Vec::new();
         while received.len() < messages.len() {
             let data = outbox.frame().await.expect("a stream").expect("no error").into_data().expect("data");
-            // However the network cuts it.
+            // Parsing must not depend on how the network splits the stream.
             for piece in data.chunks(1000) {
                 parser.push(piece);
                 while let Some(message) = parser.next().expect("lengths are sound") {

@@ -31,19 +31,19 @@ use super::frames::Parser;
 use super::{ADDRESS_HEADER, Admission, Inbound, Peers, key_value};
 use crate::unauthenticated::{UnauthenticatedLimit, UnauthenticatedSlot, is_transient};
 
-/// Connections at once: each member has one, and may have a few that it does not know to be dead yet.
+/// Maximum concurrent connections. Each member has one, and may have a few that are not yet known to be dead.
 const CONNECTIONS_MAX: usize = 256;
-/// Those of them that are in their handshake; beyond it the oldest goes.
+/// Maximum connections in the TLS handshake; beyond it the oldest is evicted.
 const UNAUTHENTICATED_MAX: usize = 192;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// From one connection to the next: handshakes of strangers must not take the thread that the store works on.
+/// Delay between accepts, so that handshakes of unauthenticated clients cannot monopolize the store's thread.
 const PACE: Duration = Duration::from_millis(5);
-/// Streams of one connection; a member uses one.
+/// Maximum streams per connection; a member uses one.
 const STREAMS_MAX: u32 = 4;
-/// What a peer may send ahead: a full message should not wait for window updates.
+/// HTTP/2 flow control window: a full message should not wait for window updates.
 const WINDOW_BYTES: u32 = 4 << 20;
 const FRAME_BYTES: u32 = 256 << 10;
-/// A peer that went away without a word is forgotten after this.
+/// Interval of HTTP/2 pings, which detect a peer that disappeared without closing its connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 type PeerResponseBody = UnsyncBoxBody<Bytes, hyper::Error>;
@@ -94,7 +94,7 @@ async fn connection(
     let tls = match shaken {
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) if blames_clock(&error) => {
-            // Said once: it comes again every second until the clocks are set.
+            // Logged once: the error repeats every second until the clocks are corrected.
             if !clock_was_blamed.swap(true, Ordering::Relaxed) {
                 tracing::warn!(%from, %error, "a peer's certificate is expired or not yet valid by this machine's clock: synchronize the clocks (for example with NTP)");
             }
@@ -168,8 +168,8 @@ fn refusal(code: StatusCode, why: &'static str) -> Response<PeerResponseBody> {
     response
 }
 
-/// The answer to a stream of messages: it has no bytes, and lasts as long as messages are taken. Whoever drives the
-/// answer thereby reads the request.
+/// The response body for a message stream. It has no bytes, and stays open while messages are accepted. Polling it
+/// reads the request body.
 struct Inbox {
     member: MemberId,
     inbound: Arc<dyn Inbound>,
@@ -201,7 +201,7 @@ impl Body for Inbox {
 }
 
 impl Inbox {
-    /// Hands on the messages that are whole now; breaks when no more are wanted from this stream.
+    /// Delivers the messages that are now complete; breaks if the stream should end.
     fn take(&mut self, data: &[u8]) -> std::ops::ControlFlow<()> {
         use std::ops::ControlFlow::{Break, Continue};
         self.parser.push(data);

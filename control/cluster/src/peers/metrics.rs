@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::{PeerStatus, Peers};
 
-/// Reads the counts when asked.
+/// Reads the counters at each scrape.
 pub struct PeerMetrics(pub Peers);
 
 impl std::fmt::Debug for PeerMetrics {

@@ -24,14 +24,13 @@ use tokio_util::sync::CancellationToken;
 use super::frames::Outbox;
 use super::{ADDRESS_HEADER, Peer, Shared};
 
-/// First wait before a connection is tried again; it doubles up to the greatest. A peer that is heard from is tried at
-/// once: a member that comes back may be the one that the next write needs.
+/// Initial reconnect delay, which doubles up to the maximum. A peer that connects to this member is dialed immediately:
+/// the next write may need the member that has just returned.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Time to connect, shake hands and be admitted.
+/// Timeout for connecting, the TLS handshake and admission.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A connection is asked for a sign of life this often, and given up after this long without one: a machine that went
-/// away without a word is not waited for.
+/// Interval and timeout of HTTP/2 pings, which detect a peer that disappeared without closing its connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -69,7 +68,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: Cancella
     let mut said = HashSet::new();
     loop {
         let target = address.borrow_and_update().clone();
-        // Cancel-safe: what was under way is lost, as with any connection that ends.
+        // Cancel-safe: messages in flight are lost, as on any disconnection.
         let error = tokio::select! {
             () = shutdown.cancelled() => return peer.disconnected(),
             _ = address.changed() => Error::Closed,
@@ -95,7 +94,8 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: Cancella
     }
 }
 
-/// Each kind is said once until there was a connection: a peer that is down for a day must not fill the log.
+/// Warns once per kind of error until a connection succeeds, so that a peer that is down for a day does not fill the
+/// log.
 fn report(peer: &Peer, address: &str, stream: &str, error: &Error, said: &mut HashSet<Discriminant<Error>>) {
     let is_new = said.insert(discriminant(error));
     let (member, error) = (peer.member, error as &dyn std::error::Error);
@@ -148,7 +148,7 @@ async fn send(shared: &Shared, peer: &Peer, stream: TlsStream<TcpStream>) -> Res
         }
         tracing::info!(peer = %peer.member, stream = shared.path, "connected to peer");
         peer.connected.store(true, Ordering::Relaxed);
-        // The other side says nothing more; the answer ends when it wants no more messages.
+        // The peer sends no data; it ends the response when it stops accepting messages.
         let mut body = answer.into_body();
         while let Some(frame) = body.frame().await {
             frame?;
@@ -167,7 +167,7 @@ impl Peer {
         self.connected.store(false, Ordering::Relaxed);
     }
 
-    /// Whether the peer had taken messages.
+    /// Marks the peer as disconnected, and returns whether it was connected.
     fn disconnected_after_use(&self) -> bool {
         self.connected.swap(false, Ordering::Relaxed)
     }

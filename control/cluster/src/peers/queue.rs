@@ -20,7 +20,7 @@ struct State {
     consumer: Option<Waker>,
 }
 
-/// What went through, and what did not.
+/// Counters of dequeued and dropped messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     pub(super) taken: u64,
@@ -29,7 +29,7 @@ pub(super) struct Counts {
     pub(super) dropped_bytes: u64,
 }
 
-/// There is no room; the message is dropped and counted.
+/// The queue is full; the message is dropped and counted.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Full;
 
@@ -38,7 +38,7 @@ impl Queue {
         Queue { bytes_max, state: Mutex::default() }
     }
 
-    /// A message larger than the whole queue still goes through an empty one: it would never get through otherwise.
+    /// An empty queue accepts a message that exceeds its capacity, which could otherwise never be sent.
     pub(super) fn push(&self, message: Bytes) -> Result<(), Full> {
         let mut state = self.lock();
         if !state.messages.is_empty() && state.bytes + message.len() > self.bytes_max {
@@ -67,7 +67,7 @@ impl Queue {
         }
     }
 
-    /// The next message, when there is one of at most so many bytes.
+    /// The next message, if it has at most `bytes_max` bytes.
     pub(super) fn pop_small(&self, bytes_max: usize) -> Option<Bytes> {
         let mut state = self.lock();
         if state.messages.front()?.len() > bytes_max {
@@ -76,7 +76,7 @@ impl Queue {
         state.pop()
     }
 
-    /// Drops what waits: it is too old to be worth sending.
+    /// Drops the queued messages, which are stale.
     pub(super) fn clear(&self) {
         let mut state = self.lock();
         let State { messages, counts, bytes, .. } = &mut *state;

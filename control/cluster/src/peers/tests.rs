@@ -12,10 +12,10 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-/// How long something may take that should happen at once.
+/// Timeout for something that should happen immediately.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Keeps what comes, and lets everybody in who was not removed.
+/// Records received messages, and admits every member that was not removed.
 #[derive(Default)]
 struct Kept {
     messages: Mutex<Vec<(MemberId, Bytes)>>,
@@ -44,7 +44,7 @@ impl Inbound for Kept {
     }
 }
 
-/// One end, which runs until it is dropped.
+/// One member's transport, which runs until it is dropped.
 struct End {
     peers: Peers,
     kept: Arc<Kept>,
@@ -116,7 +116,7 @@ async fn messages_arrive_whole_in_order_and_both_ways() {
         (End::start(1, &authority, "127.0.0.1:0").await, End::start(2, &authority, "127.0.0.1:0").await);
     one.knows(&[(1, one.address), (2, two.address)]);
     two.knows(&[(1, one.address), (2, two.address)]);
-    // Far less than a queue takes.
+    // Far less than the queue's capacity.
     let mut sent = Vec::new();
     for number in (0..400).map(|number| number * 101) {
         sent.push(numbered(number));
@@ -138,7 +138,7 @@ async fn a_member_of_another_cluster_is_not_let_in_and_lets_nobody_in() {
     two.knows(&[(1, one.address)]);
     one.peers.send(MemberId(2), Bytes::from_static(b"secret"));
     two.peers.send(MemberId(1), Bytes::from_static(b"secret"));
-    // A queue is emptied when a try to connect has failed.
+    // A queue is cleared after a failed connection attempt.
     eventually("both give up a message", || one.status().dropped == 1 && two.status().dropped == 1).await;
     assert!(one.kept.messages.lock().unwrap().is_empty() && two.kept.messages.lock().unwrap().is_empty());
     assert!(!one.status().connected && !two.status().connected);
@@ -157,7 +157,7 @@ async fn a_certificate_that_is_no_members_or_another_members_opens_nothing() {
     node.set_addresses(&BTreeMap::from([(MemberId(2), two.address.to_string())]));
     node.send(MemberId(2), Bytes::from_static(b"hello"));
     eventually("the node gives up", || node.status()[0].dropped + node.status()[0].sent > 0).await;
-    // Whoever answers at the address of member 3 must be member 3.
+    // The server at member 3's address must authenticate as member 3.
     let one = End::start(1, &authority, "127.0.0.1:0").await;
     one.knows(&[(3, two.address)]);
     one.peers.send(MemberId(3), Bytes::from_static(b"hello"));
@@ -171,7 +171,7 @@ async fn a_peer_that_takes_nothing_costs_a_full_queue_and_hinders_no_other() {
     let authority = authority();
     let (one, three) =
         (End::start(1, &authority, "127.0.0.1:0").await, End::start(3, &authority, "127.0.0.1:0").await);
-    // It accepts connections, and never says a word.
+    // Accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free address");
     one.knows(&[(2, silent.local_addr().expect("bound")), (3, three.address)]);
     let large = Bytes::from(vec![0; 8 << 20]);
@@ -200,7 +200,7 @@ async fn a_peer_that_comes_back_is_found_again_at_its_old_or_a_new_address() {
     one.peers.send(MemberId(2), Bytes::from_static(b"again"));
     eventually("a message", || two.kept.from(1) == [Bytes::from_static(b"again")]).await;
     two.stop().await;
-    // It says itself where it is now.
+    // The peer advertises its new address itself.
     let two = End::start(2, &authority, "127.0.0.1:0").await;
     two.knows(&[(1, one.address)]);
     eventually("its new address is known", || one.status().address == two.address.to_string()).await;
@@ -217,7 +217,7 @@ async fn a_member_that_joined_unnoticed_is_answered() {
     four.knows(&[(1, one.address)]);
     four.peers.send(MemberId(1), Bytes::from_static(b"heartbeat"));
     eventually("it is heard", || one.kept.from(4).len() == 1).await;
-    // What this one knows of the members is older.
+    // This member's list of members is stale.
     one.knows(&[(1, one.address)]);
     one.peers.send(MemberId(4), Bytes::from_static(b"answer"));
     eventually("it is answered", || four.kept.from(1).len() == 1).await;
