@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const TOTAL_BYTES: usize = 64 << 20;
 const NAMESPACE_BYTES: usize = 16 << 20;
-/// The least that a request counts: at most 256 are in progress, and 64 of one namespace.
+/// Minimum weight of a request: at most 256 are in progress, and 64 per namespace.
 const MIN_BYTES: usize = 256 << 10;
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
@@ -24,7 +24,7 @@ impl Budget {
         Budget { total: Arc::new(Semaphore::new(TOTAL_BYTES)), namespaces: Mutex::default() }
     }
 
-    /// Waits for room, or fails with 429.
+    /// Waits for capacity, or fails with 429.
     pub(crate) async fn acquire(
         &self,
         namespace: &str,

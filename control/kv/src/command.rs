@@ -16,7 +16,7 @@ use crate::data::{self, EVICTED, SESSIONS, TOTAL, Usage};
 const FORMAT: &[u8] = b"1";
 /// At this many sessions, the half that was used least recently is evicted.
 pub(crate) const MAX_SESSIONS: usize = 8192;
-/// Keys that one [`Action::Purge`] deletes.
+/// Maximum number of keys that one [`Action::Purge`] deletes.
 const PURGE_KEYS: usize = 1000;
 
 #[derive(Clone, PartialEq, Message)]
@@ -34,7 +34,7 @@ pub(crate) enum Action {
     Purge(String),
 }
 
-/// One write request, with all that its outcome depends on outside the group.
+/// One write request, including every input from outside the group that affects its outcome.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Request {
     #[prost(bytes = "vec", tag = "1")]
@@ -58,7 +58,7 @@ pub(crate) struct Request {
     pub(crate) operations: Vec<Operation>,
 }
 
-/// Changes that happen together or not at all.
+/// Changes that are applied atomically.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Operation {
     #[prost(message, repeated, tag = "1")]
@@ -231,7 +231,7 @@ struct Draft<'a> {
     usage_key: Bytes,
     usage: Usage,
     total: Usage,
-    /// What `changes` add to both usages.
+    /// Bytes that `changes` add to the namespace's and the total usage.
     growth: i64,
 }
 

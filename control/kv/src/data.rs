@@ -21,9 +21,9 @@ pub(crate) const EVICTED: &[u8] = b"e";
 pub(crate) const SESSIONS: &[u8] = b"s/";
 const USAGE: &[u8] = b"u/";
 
-/// What a key counts against quotas beyond its own bytes: about the memory that the index takes for it.
+/// Per-key overhead that counts against quotas: about the index's memory for one key.
 const KEY_OVERHEAD_BYTES: u64 = 200;
-/// A response takes no further read once it has this many bytes.
+/// No further read is added to a response once it has this many bytes.
 pub(crate) const RESPONSE_BYTES: usize = 1 << 20;
 
 /// Bytes that count against a quota.
@@ -64,7 +64,7 @@ pub(crate) fn join(prefix: &[u8], key: &[u8]) -> Bytes {
     [prefix, key].concat().into()
 }
 
-/// What an entry counts against quotas. `key` includes its prefix.
+/// The bytes that an entry counts against quotas. `key` includes its prefix.
 pub(crate) fn cost(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64 + KEY_OVERHEAD_BYTES
 }

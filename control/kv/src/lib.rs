@@ -1,12 +1,12 @@
 //! The built-in key-value store: application data that the members replicate in a Raft group of its own.
 //!
-//! | module | what |
+//! | module | purpose |
 //! |---|---|
-//! | `routes`, `budget`, `service` | a request: its rights, its share of the member, its read or write |
-//! | `command`, `data` | the stored formats, and what a write does to the data |
+//! | `routes`, `budget`, `service` | request handling: permissions, concurrency limits, reads and writes |
+//! | `command`, `data` | the stored formats, and how writes are applied |
 //! | `descriptor`, `supervisor` | which group exists, and running it on this member |
-//! | `space` | the disk space that data must leave to the API |
-//! | `members`, `sweeper` | the leader's duties: following the control plane's members and namespaces |
+//! | `space` | the disk space that is reserved for the API |
+//! | `members`, `sweeper` | the leader's tasks: following the control plane's members and namespaces |
 //!
 //! The wire types are in [`isopod_spec::key_value`].
 
@@ -43,7 +43,7 @@ use self::supervisor::{Group, State};
 /// The subdirectory of a member's data directory that holds the key-value data.
 pub const DIRECTORY: &str = "kv";
 
-/// What the store needs of its member.
+/// Configuration of the key-value store on one member.
 pub struct Config {
     /// The member's data directory.
     pub data_dir: PathBuf,
@@ -57,7 +57,7 @@ pub struct Config {
     pub reseed: bool,
 }
 
-/// The key-value API of one member. Cloning costs a pointer.
+/// The key-value API of one member. Cloning is cheap.
 #[derive(Clone)]
 pub struct KeyValue(Arc<routes::Handler>);
 
@@ -91,7 +91,7 @@ impl KeyValue {
         self.0.service.current_group().await
     }
 
-    /// Responds to a request whose caller has the rights that `route` names.
+    /// Handles a request whose caller is authorized for `route`.
     pub async fn handle<B>(&self, route: &Route, request: Request<B>) -> Response<Bytes>
     where
         B: http_body::Body<Data = Bytes> + Send,

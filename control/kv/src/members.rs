@@ -19,7 +19,7 @@ use crate::descriptor::Descriptor;
 
 /// A learner that lacks at most this many entries has caught up.
 const CAUGHT_UP: u64 = 256;
-/// How often the leader looks again while there is something to do or to wait for.
+/// Polling interval while a step is pending or blocked.
 const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ enum Step {
     Release(MemberId),
 }
 
-/// What the plan is made from.
+/// The input of [`plan`].
 #[derive(Default)]
 struct Observed {
     /// Members that have a record, and those in `group` or `holds` that the control plane has removed (as `Leaves`).
@@ -101,7 +101,7 @@ pub(crate) async fn reconcile(control: &Store, store: &Store, descriptor: Descri
             let observed = Observed::new(control, &state, store);
             let steps = plan(store.id(), &observed);
             is_settled = steps.is_empty() && observed.group.learners.is_empty();
-            // A step that fails must not hold up the others: one of them may be what makes it possible.
+            // A failed step must not block the others: one of them may be its precondition.
             for step in steps {
                 match take(step, control, &state, store, descriptor).await {
                     Ok(()) => continue 'observe,

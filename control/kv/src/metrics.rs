@@ -19,7 +19,7 @@ use crate::supervisor::State;
 
 type Verb = [(&'static str, &'static str); 1];
 
-/// What is counted for each request.
+/// Per-request metrics.
 pub(crate) struct Requests {
     responses: Family<[(&'static str, String); 2], Counter>,
     durations: Family<Verb, Histogram>,
@@ -100,7 +100,7 @@ impl Collector for GroupMetrics {
         gauge("isopod_kv_log_bytes", "Size of the key-value log on disk", status.log_bytes)?;
         let help = "Key-value bytes that count against the quota of a namespace";
         let mut used = encoder.encode_descriptor("isopod_kv_used_bytes", help, None, MetricType::Gauge)?;
-        // A deleted namespace keeps its data for a moment, beside a new one of the same name.
+        // A deleted namespace's data remains briefly, and can coexist with a new namespace of the same name.
         let mut by_name = std::collections::BTreeMap::<String, u64>::new();
         for (_, usage) in Usage::all(&store.snapshot()) {
             *by_name.entry(usage.namespace).or_default() += usage.bytes;

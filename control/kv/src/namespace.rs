@@ -1,4 +1,4 @@
-//! What key-value needs to know of a Namespace object: its UID and its quota annotations.
+//! The parts of a Namespace object that the key-value store uses: its UID and its quota annotations.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 const DEFAULT_QUOTA_BYTES: u64 = 64 << 20;
 const DEFAULT_TOTAL_QUOTA_BYTES: u64 = 512 << 20;
-/// The namespace that carries the total quota.
+/// The namespace whose annotation sets the total quota.
 const SYSTEM: &str = "kube-system";
 
 #[derive(Default, Deserialize)]

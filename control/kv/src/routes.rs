@@ -1,4 +1,4 @@
-//! The HTTP side: which requests are for key-value, which rights they need, and their bodies.
+//! The HTTP layer: routes, the permissions that they require, and request and response bodies.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// What a request asks for, in the terms of RBAC. The resource is `keyvaluestores` of the group `isopod.dev`.
+/// A request's RBAC attributes. The resource is `keyvaluestores` of the group `isopod.dev`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     action: Action,

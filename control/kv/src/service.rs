@@ -193,7 +193,7 @@ impl Service {
         Ok((scope, Some(state)))
     }
 
-    /// The running group that the descriptor names. The first write has it founded.
+    /// The running group that the descriptor names. The first write triggers its founding.
     async fn group(&self, mut control: Snapshot, for_write: bool) -> Result<Store, Status> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {

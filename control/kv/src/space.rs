@@ -1,7 +1,7 @@
 //! Keeps key-value data out of the disk space that the API needs.
 //!
-//! Every member stores every write, so the member that takes a write also considers the disks of the others. Data may grow
-//! while a majority has room: the API then keeps its quorum, and one full disk stops no writes.
+//! Every member stores every write, so the member that receives a write also considers the other members' disks. Data
+//! may grow while a majority has free space: the API then keeps its quorum, and one full disk stops no writes.
 
 use std::convert::Infallible;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -33,9 +33,9 @@ pub(crate) struct Space {
 #[derive(Default)]
 struct Others {
     count: usize,
-    /// Those that responded and do not lack space.
+    /// Number of members that responded and have enough space.
     with_room: usize,
-    /// The names of those that lack it.
+    /// Names of the members that lack space.
     without_room: Vec<String>,
 }
 
@@ -53,7 +53,7 @@ impl Others {
         others
     }
 
-    /// The members that lack space, if they leave no majority with room.
+    /// The members that lack space, if no majority has enough.
     fn obstacle(&self, lacks_space: bool) -> Option<String> {
         if (self.with_room + usize::from(!lacks_space)) * 2 > self.count + 1 {
             return None;
@@ -69,7 +69,7 @@ impl Space {
         self.measure.get().and_then(|measure| measure())
     }
 
-    /// Whether this member lacks room for the next snapshot of so much data, besides the API's reserve.
+    /// Whether this member lacks space for a snapshot of `data_bytes`, in addition to the API's reserve.
     pub(crate) fn lacks(&self, data_bytes: u64) -> bool {
         self.measure().is_some_and(|(free, reserve)| free < reserve.saturating_add(data_bytes))
     }

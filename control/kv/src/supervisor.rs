@@ -29,7 +29,7 @@ use crate::{changes, command, members, sweeper};
 const MIN_RETRY: Duration = Duration::from_millis(250);
 const MAX_RETRY: Duration = Duration::from_secs(30);
 
-/// This member's part of the group, as requests see it.
+/// The state of the group on this member, as seen by requests.
 #[derive(Clone)]
 pub(crate) enum State {
     /// It is not running, for this reason.
@@ -37,7 +37,7 @@ pub(crate) enum State {
     Running(Store),
 }
 
-/// An administrator's order to found a new group.
+/// An administrator's request to found a new group.
 pub(crate) struct Recovery {
     pub(crate) empty: bool,
     pub(crate) reply: oneshot::Sender<Result<(), String>>,
@@ -74,7 +74,7 @@ enum Error {
 pub struct Supervisor {
     pub(crate) group: Group,
     pub(crate) recoveries: mpsc::Receiver<Recovery>,
-    /// Reaches the other members' status.
+    /// Fetches the other members' status.
     pub(crate) members: Option<Upgrades>,
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct Group {
     /// The next start sets the local data aside and fetches it from the other members.
     pub(crate) reseed: bool,
     pub(crate) state: watch::Sender<State>,
-    /// A write waits for the group to be founded.
+    /// Notified when a write is waiting for the group to be founded.
     pub(crate) wanted: Arc<Notify>,
     pub(crate) space: Arc<Space>,
 }
@@ -175,7 +175,7 @@ async fn descriptor_changed(control: &Store, since: &Snapshot) {
 }
 
 impl Group {
-    /// Does what the descriptor in `control` calls for, with retries, until `stop`.
+    /// Runs the action that the descriptor in `control` requires, with retries, until `stop`.
     async fn keep_running(
         &mut self,
         control: &Snapshot,
@@ -226,7 +226,7 @@ impl Group {
         let inbound = Arc::new(StoreInbound { store: store.clone(), is_removed });
         let driver = driver.beside(self.peers.clone().run_handed_over(inbound));
         self.state.send_replace(State::Running(store.clone()));
-        // Cancel-safe: the duties never end, and start from the stored state next time.
+        // Cancel-safe: the background tasks never end, and resume from the stored state next time.
         let outcome = tokio::select! {
             outcome = driver.run(stop.clone()) => outcome,
             never = members::follow_addresses(&self.control, &self.peers) => match never {},
@@ -318,7 +318,7 @@ impl Group {
                 tracing::info!(%group, "founded the key-value group");
                 return Ok(());
             }
-            // The descriptor may still come to name this directory.
+            // The descriptor write may still commit and name this directory.
             Err(ProposeError::Unknown) => return Err(ProposeError::Unknown.into()),
             Ok(_) => Error::Raced,
             Err(error) => error.into(),
@@ -332,7 +332,7 @@ impl Group {
         config(&self.directory, group, &self.control)
     }
 
-    /// The data of a replaced group is the operator's to delete: it may hold writes that the recovery lost.
+    /// Only the operator deletes a replaced group's data: it may hold writes that the recovery lost.
     fn report_unused_directories(&self, group: ClusterId) {
         let entries = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
         for entry in entries.filter(|entry| entry.file_name() != *group.to_string()) {

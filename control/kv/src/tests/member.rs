@@ -149,7 +149,8 @@ impl Member {
         self.send(Method::GET, &(key_value::stores_path(namespace) + query), Vec::new()).await.unwrap()
     }
 
-    /// Repeats what was refused unapplied, as clients do: a loaded machine may be slow to start the group.
+    /// Retries writes that were rejected without being applied, as clients do: a loaded machine may be slow to start
+    /// the group.
     async fn post_write(&self, namespace: &str, request: &WriteRequest) -> WriteResponse {
         let mut attempts = 0;
         loop {
