@@ -22,7 +22,7 @@ pub(crate) const COPY_FILE: &str = "reencrypt.tmp";
 /// The store's lock, which is empty and must keep its inode.
 pub(crate) const LOCK_FILE: &str = "lock";
 
-/// Where a member's keys are.
+/// The paths of a member's key files.
 #[derive(Debug, Clone)]
 pub struct KeyFiles {
     default: PathBuf,
@@ -61,12 +61,12 @@ impl KeyFiles {
 pub struct EncryptedDisk {
     inner: Arc<dyn Disk>,
     key_files: KeyFiles,
-    /// Held while a name changes, and locked before any handle.
+    /// Held while a file name changes, and locked before any handle.
     state: Mutex<State>,
 }
 
 struct State {
-    /// Includes keys that have left the key file since the directory was opened.
+    /// Includes keys that were removed from the key file after the directory was opened.
     keys: Keyring,
     enabled: bool,
     open: HashMap<String, Weak<Handle>>,
@@ -126,7 +126,7 @@ impl EncryptedDisk {
         self.state().enabled
     }
 
-    /// Reads the key file again. Returns whether another key encrypts now.
+    /// Reloads the key file. Returns whether the encrypting key changed.
     pub fn reload_keys(&self) -> Result<bool, Error> {
         let keys = Keyring::read(self.key_files.current())?;
         let mut state = self.state();
@@ -152,7 +152,7 @@ impl EncryptedDisk {
         while self.is_enabled() {
             let Some(name) = self.pending()?.into_iter().next() else { break };
             let rewritten = self.rewrite(&name, stop);
-            // Gone after a success. The next attempt or open removes what this leaves.
+            // The copy is gone after a success. If this removal fails, the next attempt or open removes it.
             drop(self.inner.remove(COPY_FILE));
             match rewritten {
                 Err(error) if error.source.kind() != io::ErrorKind::NotFound => return Err(error.into()),

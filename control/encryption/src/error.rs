@@ -31,7 +31,7 @@ pub enum Error {
     InvalidKeyFile {
         /// The key file.
         path: PathBuf,
-        /// What is wrong.
+        /// The reason.
         reason: String,
     },
     /// The key of a file is not available.

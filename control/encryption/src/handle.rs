@@ -9,10 +9,10 @@ use isopod_raft_store::disk::{Action, DiskError, DiskFile};
 
 use crate::sealed::PAYLOAD;
 
-/// Copied and synced at a time, so that the log's own syncs wait for no more than this.
+/// Bytes copied per sync, so that the log's own syncs wait for no more than this.
 const COPY_BYTES: usize = 2048 * PAYLOAD;
 
-/// What the store holds for an open file. All opens of one file share it.
+/// The store's handle for an open file. All opens of one file share it.
 pub(crate) struct Handle(Mutex<Backing>);
 
 pub(crate) struct Backing {

@@ -119,7 +119,7 @@ impl Keyring {
         self
     }
 
-    /// The keys themselves, the one that encrypts first.
+    /// The raw keys, starting with the one that encrypts.
     pub fn secrets(&self) -> Vec<[u8; 32]> {
         self.0.iter().map(|key| key.0).collect()
     }

@@ -85,7 +85,7 @@ fn checksum(header: &[u8]) -> u32 {
 pub(crate) struct SealedFile {
     file: Arc<dyn DiskFile>,
     cipher: LessSafeKey,
-    /// Nonces count up from a random 96-bit value, drawn whenever the file is opened.
+    /// Nonces count up from a random 96-bit value, generated whenever the file is opened.
     nonce_prefix: [u8; 4],
     nonce_counter: AtomicU64,
 }

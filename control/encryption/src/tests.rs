@@ -217,6 +217,6 @@ async fn the_store_cuts_a_write_that_lacks_any_sector_and_reports_a_changed_one(
         let state = open().unwrap().0.snapshot();
         assert!(state.get(b"kept").is_some() && state.get(b"torn").is_none(), "{sector:?}");
     }
-    // What a release without encryption reports.
+    // The error that a release without encryption reports.
     assert!(matches!(Store::open(config).await.err(), Some(OpenError::TooNew { found: 3, .. })));
 }
