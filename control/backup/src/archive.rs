@@ -25,14 +25,14 @@ pub(crate) const SUMMARY: &str = "summary";
 
 const PIECE_BYTES_MAX: usize = 1 << 20;
 
-/// What a backup holds.
+/// Summary of a backup's contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]
 pub struct Summary {
     /// The ID of the cluster.
     pub cluster: String,
-    /// Its version.
+    /// The cluster version.
     pub cluster_version: ClusterVersion,
     /// When the backup began, in RFC 3339.
     pub created: String,
@@ -42,9 +42,9 @@ pub struct Summary {
     pub keys: usize,
     /// Bytes of built-in key-value data.
     pub key_value_bytes: u64,
-    /// Blobs of the registry.
+    /// Number of registry blobs.
     pub blobs: usize,
-    /// Their size.
+    /// Total size of the blobs.
     pub blob_bytes: u64,
     /// Blobs that a manifest names and that no reachable member had.
     pub missing_blobs: usize,

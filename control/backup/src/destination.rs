@@ -1,4 +1,5 @@
-//! Where scheduled backups go: a directory or an S3 bucket. A backup appears under its name only when it is complete.
+//! Destinations for scheduled backups: a directory or an S3 bucket. A backup appears under its name only when it is
+//! complete.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use crate::save::Backup;
 /// With S3's 10,000 parts, a backup has at most 156 GiB.
 const PART_BYTES: usize = 16 << 20;
 
-/// A place for backups. Cloning is cheap.
+/// A backup destination. Cloning is cheap.
 #[derive(Clone)]
 pub struct Destination(Place);
 
@@ -30,7 +31,7 @@ enum Place {
 }
 
 impl Destination {
-    /// Parses a path or `s3://BUCKET[/PREFIX]`. Touches neither.
+    /// Parses a path or `s3://BUCKET[/PREFIX]`. Does no I/O.
     pub fn new(text: &str, settings: &S3Settings) -> Result<Destination, Error> {
         match text.split_once("://") {
             Some(("s3", location)) => s3::open(location, settings).map(|store| Destination(Place::S3(store))),
@@ -57,7 +58,7 @@ impl Destination {
         let action = format!("delete the old backup {name}");
         match &self.0 {
             Place::Directory(directory) => match fs::remove_file(directory.join(name)).await {
-                // Another member was quicker.
+                // Another member deleted it first.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 removed => removed.cannot(action),
             },

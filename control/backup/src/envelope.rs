@@ -28,7 +28,7 @@ const LAST: u32 = 1 << 31;
 const TAG_BYTES: usize = 16;
 /// OWASP's recommendation for PBKDF2-HMAC-SHA256.
 const ITERATIONS: u32 = if cfg!(test) { 10 } else { 600_000 };
-/// Bounds the time that a file can demand.
+/// Bounds the key derivation time that a file's header can cause.
 const ITERATIONS_MAX: u32 = 10_000_000;
 const PASSPHRASE_BYTES_MAX: usize = 4096;
 
@@ -169,7 +169,7 @@ pub(crate) struct Reader<R> {
     protection: Protection,
     chunk: Vec<u8>,
     position: usize,
-    /// Of the next chunk in the file.
+    /// File offset of the next chunk.
     offset: u64,
     is_last: bool,
 }

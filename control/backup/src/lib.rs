@@ -1,6 +1,6 @@
 //! Backups: one file with everything that the control plane needs on an empty machine.
 //!
-//! | module | what |
+//! | module | purpose |
 //! |---|---|
 //! | `envelope` | checksummed or encrypted chunks |
 //! | `archive` | named entries inside them |

@@ -17,7 +17,7 @@ use crate::envelope::{Passphrase, invalid};
 use crate::error::{Cannot as _, Error};
 
 const STAGING: &str = "restore.tmp";
-/// What a restore creates, in the order in which it is moved into place.
+/// The paths that a restore creates, in the order in which they are moved into place.
 const PARTS: [&str; 5] = [PKI, "registry", isopod_kv::DIRECTORY, "store", "member.json"];
 const STORE_SNAPSHOT: &str = "store.snapshot";
 const KEY_VALUE_SNAPSHOT: &str = "kv.snapshot";

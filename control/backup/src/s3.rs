@@ -1,4 +1,4 @@
-//! Opens an S3 bucket with static credentials. No metadata service is ever asked.
+//! Opens an S3 bucket with static credentials. Never queries a metadata service.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use reqwest::Url;
 use crate::error::{Cannot as _, Error};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// For one request, which carries at most one part.
+/// Timeout of one request, which uploads at most one part.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// How to reach S3.
+/// S3 connection settings.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct S3Settings {
@@ -33,9 +33,9 @@ pub struct S3Settings {
     pub access_key_id: Option<String>,
     /// Required.
     pub secret_access_key: Option<String>,
-    /// Of temporary credentials.
+    /// Session token, for temporary credentials.
     pub session_token: Option<String>,
-    /// Sends no checksum header, for services that refuse it. A bucket with Object Lock takes no upload without one.
+    /// Omits the checksum header, for services that reject it. A bucket with Object Lock requires it.
     pub disable_checksum: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Writes the backup of a running member, and serves it at [`PATH`].
 //!
-//! Snapshots of the stores share their memory with the live state, and blobs are read from disk, so a backup needs only its
-//! buffers. It goes at the pace of its reader.
+//! Snapshots of the stores share their memory with the live state, and blobs are read from disk, so a backup needs only
+//! its buffers. A slow reader applies backpressure.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -35,9 +35,9 @@ use crate::error::{Cannot as _, Error};
 /// POST returns an unencrypted backup. It holds the CA's key, so roles that may `get` everything must not suffice.
 pub const PATH: &str = "/isopod/v1/backups";
 
-/// Backups that one member writes at a time.
+/// Maximum number of concurrent backups on one member.
 const CONCURRENT: usize = 2;
-/// Writes that wait for the reader; each is at most one chunk.
+/// Capacity of the channel to the reader; each item is at most one chunk.
 const QUEUED: usize = 8;
 
 /// The parts of a member that a backup holds. Cloning is cheap.
@@ -52,7 +52,8 @@ pub struct Source {
     pub(crate) failures: Counter,
 }
 
-/// A backup that has begun: its bytes, and the work that produces them. The bytes are a whole file only if the work succeeds.
+/// A backup in progress: its bytes, and the future that produces them. The file is complete only if the future
+/// succeeds.
 pub(crate) struct Backup {
     pub(crate) bytes: mpsc::Receiver<Bytes>,
     pub(crate) work: BoxFuture<'static, Result<Summary, Error>>,
@@ -185,7 +186,8 @@ fn add_keys(writer: &mut archive::Writer<Channel>, directory: PathBuf) -> io::Re
     Ok(())
 }
 
-/// A blob that fails at its end unless it matches its digest. A restore would reject it, and that is too late to learn it.
+/// A blob reader that fails at the end if the digest does not match. Otherwise only a restore would detect that, too
+/// late.
 struct Verified {
     file: File,
     digest: String,
@@ -217,7 +219,7 @@ impl io::Read for Verified {
     }
 }
 
-/// Passes bytes to an async reader, and blocks while that is behind.
+/// Passes bytes to an async reader, and blocks while the channel is full.
 struct Channel(mpsc::Sender<Bytes>);
 
 impl Write for Channel {
@@ -231,7 +233,7 @@ impl Write for Channel {
     }
 }
 
-/// The archive, for one blocking task after another.
+/// The archive writer, shared by consecutive blocking tasks.
 #[derive(Clone)]
 struct Archive(Arc<Mutex<archive::Writer<Channel>>>);
 

@@ -17,19 +17,19 @@ use crate::save::Source;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const RETRY: Duration = Duration::from_secs(60);
-/// The most that a follower waits for the leader to write a backup that is due.
+/// Maximum time that a follower waits for the leader to write a backup that is due.
 const FOLLOWER_DELAY: Duration = Duration::from_secs(300);
 
-/// Where, how often and how many.
+/// Destination, interval and retention of scheduled backups.
 #[derive(Clone)]
 pub struct Schedule {
-    /// Where backups go.
+    /// The backup destination.
     pub destination: Destination,
-    /// The time between two.
+    /// The time between backups.
     pub interval: Duration,
-    /// How many are kept; at least 1.
+    /// Number of backups to retain; at least 1.
     pub keep: usize,
-    /// Encrypts them.
+    /// Encrypts the backups, if set.
     pub passphrase: Option<Passphrase>,
 }
 
