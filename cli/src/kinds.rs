@@ -62,7 +62,7 @@ impl Kind {
 
     /// Resolves a command-line word: a plural, singular or short name, with or without its group
     /// (`deployments.apps`), or a category (`all`). Only a category gives several kinds.
-    pub(crate) async fn typed(client: &Client, word: &str) -> anyhow::Result<Vec<Kind>> {
+    pub(crate) async fn resolve(client: &Client, word: &str) -> anyhow::Result<Vec<Kind>> {
         if let Some(known) = registry::builtin().by_typed_name(word) {
             return Ok(vec![known.as_ref().into()]);
         }

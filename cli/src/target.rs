@@ -46,7 +46,7 @@ pub(crate) async fn parse(client: &Client, words: &[String]) -> anyhow::Result<V
         bail!("a name after {first} is empty");
     }
     for word in first.split(',') {
-        let kinds = Kind::typed(client, word).await?;
+        let kinds = Kind::resolve(client, word).await?;
         targets.extend(kinds.into_iter().map(|kind| Target { kind, names: rest.to_vec() }));
     }
     Ok(targets)
@@ -58,7 +58,7 @@ pub(crate) async fn one(client: &Client, word: &str) -> anyhow::Result<(Kind, St
     let Some((typed, name)) = word.split_once('/').filter(|(_, name)| !name.is_empty()) else {
         bail!("{word:?} is not an object: expected KIND/NAME, such as deployment/web");
     };
-    let Ok([kind]) = <[Kind; 1]>::try_from(Kind::typed(client, typed).await?) else {
+    let Ok([kind]) = <[Kind; 1]>::try_from(Kind::resolve(client, typed).await?) else {
         bail!("{typed:?} is a category of several kinds: name one kind before the slash");
     };
     Ok((kind, name.to_owned()))

@@ -189,7 +189,7 @@ async fn drill(args: &Args, application: &Application, dir: &Path) -> anyhow::Re
                 output::line(format!("\n{table}\n{total}\n{}", history.line()))?;
             }
         }
-        history.judge().and_then(|()| judge(&total, &lost, limit))
+        history.verify().and_then(|()| verify(&total, &lost, limit))
     });
     if let Some(file) = &args.report {
         result["url"] = format!("http://{}{}", application.target.host, application.target.path).into();
@@ -200,7 +200,7 @@ async fn drill(args: &Args, application: &Application, dir: &Path) -> anyhow::Re
     verdict
 }
 
-fn judge(total: &Total, lost: &[String], failed_percent_max: Option<f64>) -> anyhow::Result<()> {
+fn verify(total: &Total, lost: &[String], failed_percent_max: Option<f64>) -> anyhow::Result<()> {
     ensure!(lost.is_empty(), "acknowledged writes were lost: {}", lost.join(", "));
     ensure!(total.refused.is_empty(), "the API returned non-retryable errors: {}", total.refused.join("; "));
     if let Some(limit) = failed_percent_max {

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::ranges::{PREFIX_MAX, parse};
-use isopod_control::run::{Beginning, Config, Limits, Member};
+use isopod_control::run::{Config, Limits, Member, StartMode};
 use isopod_control::security::ca::{IssuedCertificate, LIFE};
 use isopod_node::agent::leave::Leave;
 use isopod_node::docker::Choice;
@@ -62,7 +62,7 @@ impl LocalCluster {
         let parts = split(pods, args.nodes)?;
         let config = Config {
             data_dir: data_dir.clone(),
-            beginning: Beginning::Found,
+            beginning: StartMode::Found,
             listen: args.listen,
             listen_peers: None,
             advertise: None,
@@ -245,11 +245,11 @@ fn node_configs(
             certificate_pem: given.client_certificate_pem,
             key_pem: given.client_key_pem,
         };
-        let beside = member.beside(&client);
+        let in_process = member.beside(&client);
         Ok(NodeConfig {
             data_dir: nodes.join(&name),
             server: format!("https://{}", member.api_address()),
-            beside: Some(Arc::new(move |request| beside.answer(request))),
+            beside: Some(Arc::new(move |request| in_process.answer(request))),
             authority_pem: member.authority_pem().to_owned(),
             client_certificate_pem: client.certificate_pem,
             client_key_pem: client.key_pem,

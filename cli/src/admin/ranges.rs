@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use anyhow::Context as _;
 use ipnet::Ipv4Net;
 use isopod_control::admission::ServiceRange;
-use isopod_control::membership::folder::Folder;
+use isopod_control::membership::data_dir::DataDir;
 use isopod_control::membership::ranges::{self, AddressPlan, DEFAULT_SERVICE_CIDR, Owner};
-use isopod_control::run::{Beginning, Config};
+use isopod_control::run::{Config, StartMode};
 
 /// The addresses that a member listens on or advertises.
 pub(crate) async fn member_addresses(config: &Config) -> Vec<IpAddr> {
@@ -28,7 +28,7 @@ pub(crate) async fn check(config: &Config, pods: Option<Ipv4Net>) -> anyhow::Res
     for address in member_addresses(config).await {
         plan.add_machine("this member", address);
     }
-    if config.beginning == Beginning::Found && matches!(Folder::read(&config.data_dir), Ok(None)) {
+    if config.beginning == StartMode::Found && matches!(DataDir::read(&config.data_dir), Ok(None)) {
         let invalid = "invalid Service address range";
         let services = config.service_cidr.as_deref().unwrap_or(DEFAULT_SERVICE_CIDR);
         let services: ServiceRange = services.parse().context(invalid)?;

@@ -20,7 +20,7 @@ use isopod_control::membership::join::Intent;
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::ranges::{Owner, PodRange};
 use isopod_control::membership::token::JoinToken;
-use isopod_control::run::{Began, Beginning, Config, Limits, Member, Options, RunError, SetupError};
+use isopod_control::run::{Config, Limits, Member, Options, RunError, SetupError, StartMode, StartOutcome};
 use tokio_util::sync::CancellationToken;
 
 use self::banner::Banner;
@@ -108,16 +108,16 @@ fn certificate_ttl(text: &str) -> Result<Duration, String> {
 }
 
 impl Args {
-    fn beginning(&self) -> anyhow::Result<Beginning> {
+    fn beginning(&self) -> anyhow::Result<StartMode> {
         match (&self.join, &self.token) {
             (Some(server), Some(token)) => {
                 let token: JoinToken = token.parse().context("invalid --token")?;
-                Ok(Beginning::Join { server: server.clone(), token })
+                Ok(StartMode::Join { server: server.clone(), token })
             }
-            _ if self.init => Ok(Beginning::Found),
-            _ if self.force_new_cluster => Ok(Beginning::ForceNewCluster),
-            _ if self.reseed => Ok(Beginning::Reseed),
-            _ => Ok(Beginning::Continue),
+            _ if self.init => Ok(StartMode::Found),
+            _ if self.force_new_cluster => Ok(StartMode::ForceNewCluster),
+            _ if self.reseed => Ok(StartMode::Reseed),
+            _ => Ok(StartMode::Continue),
         }
     }
 }
@@ -165,7 +165,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     check_addresses(&member.local_nodes(), &config, pods).await?;
     let [stopping, stop_member] = [(); 2].map(|()| CancellationToken::new());
     let (banner, running) = (Banner::of(&member, args.output, started), Running::default());
-    let node = setup.map(|setup| (setup, own_api(&config), *member.began() != Began::Continued));
+    let node = setup.map(|setup| (setup, own_api(&config), *member.began() != StartOutcome::Continued));
     // When the member or a running node stops for any reason, so does the other.
     let member = async {
         let _guard = stopping.drop_guard_ref();
@@ -197,7 +197,7 @@ async fn intent(
     node: Option<&Setup>,
 ) -> anyhow::Result<Intent> {
     let intent = match (&config.beginning, node) {
-        (Beginning::Join { server, .. }, Some(node)) if DataDir::read(&config.data_dir)?.is_none() => node
+        (StartMode::Join { server, .. }, Some(node)) if DataDir::read(&config.data_dir)?.is_none() => node
             .prepare_join(server)
             .await
             .context("cannot join the cluster, because the node would not start")?,
@@ -293,15 +293,17 @@ async fn run_member(
 }
 
 /// Reports flags that had no effect, and any warning from joining.
-fn report(member: &Member, requested: &Beginning) {
+fn report(member: &Member, requested: &StartMode) {
     match (member.began(), requested) {
-        (Began::Continued, Beginning::Found) => {
+        (StartOutcome::Continued, StartMode::Found) => {
             output::note("note: --init has no effect: the data directory already belongs to a cluster");
         }
-        (Began::Continued, Beginning::Join { .. }) => {
+        (StartOutcome::Continued, StartMode::Join { .. }) => {
             output::note("note: --join has no effect: the data directory already belongs to a cluster");
         }
-        (Began::Joined { warning: Some(warning) }, _) => output::note(format_args!("warning: {warning}")),
+        (StartOutcome::Joined { warning: Some(warning) }, _) => {
+            output::note(format_args!("warning: {warning}"))
+        }
         _ => {}
     }
 }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use futures::AsyncReadExt as _;
 use http::Request;
 use isopod_control::backup::PacedFile;
-use isopod_control::membership::folder;
+use isopod_control::membership::data_dir;
 use isopod_control::membership::protocol::SNAPSHOT;
 use isopod_control::run::{Saved, inspect};
 use kube::Client;
@@ -73,7 +73,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             let data_dir = member.path()?;
             let restored = tokio::task::spawn_blocking({
                 let data_dir = data_dir.clone();
-                move || folder::restore(&data_dir, &file)
+                move || data_dir::restore(&data_dir, &file)
             });
             let restored = restored.await?.context("cannot restore the snapshot")?;
             let dir = data_dir.display();

@@ -81,7 +81,7 @@ impl History {
         }
     }
 
-    pub(super) fn judge(&self) -> anyhow::Result<()> {
+    pub(super) fn verify(&self) -> anyhow::Result<()> {
         ensure!(self.violations.is_empty(), "the key-value store failed: {}", self.violations.join("; "));
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Counter {
             Ok(history.highest > before || !history.violations.is_empty())
         })
         .await?;
-        self.shared.history().judge()
+        self.shared.history().verify()
     }
 
     /// Completes the in-flight increments. Every member must then report exactly the total number of increments.
@@ -256,7 +256,7 @@ mod tests {
             let mut history = History { begun: 3, ..History::default() };
             history.incremented(0, 2);
             operation(&mut history, floor, value);
-            match (history.judge(), expected) {
+            match (history.verify(), expected) {
                 (Ok(()), None) => {}
                 (Err(error), Some(expected)) if error.to_string().contains(expected) => {}
                 (verdict, _) => panic!("{value} after {floor}: {verdict:?}"),

@@ -273,7 +273,7 @@ async fn shrink(fleet: &mut Fleet) -> anyhow::Result<()> {
     let via = (leader + 1) % fleet.members.len();
     let path = format!("{MEMBERS}/{}", fleet.members[leader].number);
     let _: Done = member::call(&fleet.members[via].client, http::Method::DELETE, &path, Vec::new()).await?;
-    fleet.forget(leader).await?;
+    fleet.await_removed(leader).await?;
     fleet.wait_until_healthy().await
 }
 

@@ -80,7 +80,7 @@ impl Fleet {
     }
 
     /// Waits for a removed member to exit.
-    pub(super) async fn forget(&mut self, index: usize) -> anyhow::Result<()> {
+    pub(super) async fn await_removed(&mut self, index: usize) -> anyhow::Result<()> {
         let mut gone = self.members.remove(index);
         self.publish_clients();
         gone.process.ended().await

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use isopod_control::run::{Began, Member};
+use isopod_control::run::{Member, StartOutcome};
 use serde_json::json;
 
 use crate::admin::{public, service};
@@ -32,9 +32,9 @@ impl Banner {
             name: member.name().to_owned(),
             number: member.id().0,
             status: match member.began() {
-                Began::Continued => "is ready",
-                Began::Founded => "has created a cluster and is ready",
-                Began::Joined { .. } => "has joined the cluster and is ready",
+                StartOutcome::Continued => "is ready",
+                StartOutcome::Founded => "has created a cluster and is ready",
+                StartOutcome::Joined { .. } => "has joined the cluster and is ready",
             },
             api: format!("https://{}", member.api_address()),
             peers: member.peer_address().map(|address| address.to_string()),
