@@ -1,8 +1,7 @@
 //! Custom resources: the kinds that users declare with a CustomResourceDefinition.
 //!
-//! [`definition`] has the rules of the declaration itself, [`names`] decides whether its names are free,
-//! [`structural`] compiles its schemas, and [`kinds`] makes registered kinds of it, which generic code serves as it
-//! serves built-in ones.
+//! [`definition`] has the rules of the CRD itself, [`names`] detects name conflicts, [`structural`] compiles its
+//! schemas, and [`kinds`] turns it into registered kinds, which generic code serves like built-in ones.
 
 mod cel;
 mod columns;

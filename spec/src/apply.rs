@@ -1,9 +1,8 @@
-//! Server-side apply: a configuration says which fields its manager wants, and how; the server merges it into the
-//! object.
+//! Server-side apply: a configuration lists the fields that its manager sets, and the server merges it into the object.
 //!
-//! Fields that the manager asked for before and no longer names go, unless somebody else owns them. A field that another
-//! manager owns with another value is a conflict, unless the caller takes it by force. Rules as in
-//! `sigs.k8s.io/structured-merge-diff/merge`, words as in `k8s.io/apimachinery/pkg/util/managedfields`.
+//! Fields that the manager applied before and now omits are removed, unless another manager owns them. A field that
+//! another manager owns with a different value is a conflict, unless the caller forces ownership. The rules follow
+//! `sigs.k8s.io/structured-merge-diff/merge`, and the messages `k8s.io/apimachinery/pkg/util/managedfields`.
 
 mod conflict;
 mod last_applied;
@@ -22,21 +21,21 @@ use crate::managed::{
 };
 use crate::schema::MessageRef;
 
-/// The annotation in which `kubectl apply` keeps what it applied last.
+/// The annotation in which `kubectl apply` stores the last applied configuration.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// The one manager that takes over from client-side apply by itself.
+/// The only manager that migrates from client-side apply automatically.
 const KUBECTL: &str = "kubectl";
 
-/// The manager of the fields of an object for which no account was kept before it was first applied to.
+/// The manager of the fields of an object that had no managed fields before its first apply.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
-/// What to do about fields that others own with other values.
+/// How to handle fields that other managers own with different values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnConflict {
-    /// Fail.
+    /// Fail with a conflict.
     Refuse,
-    /// Take them.
+    /// Take ownership of them.
     Take,
 }
 
@@ -44,25 +43,25 @@ pub enum OnConflict {
 #[derive(Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyError {
-    /// Others own fields that it would change.
+    /// Other managers own fields that it would change.
     #[error("{0}")]
     Conflicts(Conflicts),
-    /// The configuration cannot be understood.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A list of the object has items that cannot be told apart.
+    /// A list in the object has items that cannot be identified.
     #[error("failed to merge config: {0}")]
     Object(#[from] ItemError),
 }
 
-/// The outcome of an application.
+/// The result of an apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// The object, as JSON, without managed fields.
     pub object: String,
     /// Its managed fields, as JSON.
     pub managed: Option<String>,
-    /// The last applied configuration that its annotation must now hold.
+    /// The new value of the last-applied-configuration annotation.
     pub last_applied: Option<String>,
 }
 
@@ -120,7 +119,7 @@ pub fn overlay(schema: Option<MessageRef<'_>>, live: &str, config: &str) -> Resu
     Ok(object)
 }
 
-/// Who owned what before. When no account was kept, all that is there belongs to one manager.
+/// The managed fields before the apply. If there are none, one manager owns all existing fields.
 fn accounts(writer: &Writer<'_>, live: Live<'_>) -> Managed {
     match live.managed.and_then(Managed::read) {
         Some(managed) if !managed.entries.is_empty() => managed,
@@ -152,7 +151,8 @@ fn attempt(
     if let Some(last) = &last {
         let pruned = prune(&object, last, &managed, shape);
         if pruned != object {
-            // What has lost its last member is now as empty as the configuration says: null, if it says so.
+            // Merge again, so that a container that lost its last member takes the configuration's value, which may be
+            // null.
             object.clear();
             merge::merge(&pruned, config, shape, &mut object)?;
         }
@@ -171,7 +171,7 @@ fn attempt(
     Ok((object, managed))
 }
 
-/// What was written or is gone is no longer owned by anybody but the writer.
+/// Removes changed and deleted fields from all managers except the writer.
 fn take_from_others(managed: &mut Managed, mine: &Entry, changes: &Changes) {
     for entry in managed.entries.iter_mut().filter(|entry| !entry.is_of(mine)) {
         for taken in [&changes.written, &changes.removed] {
@@ -180,7 +180,7 @@ fn take_from_others(managed: &mut Managed, mine: &Entry, changes: &Changes) {
     }
 }
 
-/// A manager whose application changed nothing applied when it did before.
+/// Keeps the manager's previous timestamp if its apply changed nothing.
 fn keep_time(managed: &mut Managed, last: &Entry) {
     let own = managed.entries.iter_mut().find(|entry| entry.is_of(last));
     if let Some(own) = own.filter(|own| own.fields == last.fields && own.api_version == last.api_version) {
@@ -188,19 +188,19 @@ fn keep_time(managed: &mut Managed, last: &Entry) {
     }
 }
 
-/// Takes out what the manager applied last time and nobody owns now.
+/// Removes the fields that the manager applied last time and that nobody owns now.
 fn prune(object: &str, last: &Entry, managed: &Managed, shape: Shape<'_>) -> String {
     let owned = managed.entries.iter().map(|entry| entry.fields.clone());
     let owned = owned.fold(FieldSet::default(), FieldSet::union);
     let mut gone = with_containers(last.fields.clone(), shape).difference(&with_containers(owned, shape));
-    // Its name and the like are in the metadata, whoever owns the rest of it.
+    // `metadata` itself is never removed: it holds the name and the like, whoever owns the rest.
     gone.retain(|element, node| node.member &= *element != Element::Field("metadata".into()));
     let mut pruned = String::with_capacity(object.len());
     merge::without(object, &gone, shape, &mut pruned);
     pruned
 }
 
-/// The set with the fields of objects that are there only for what is below them.
+/// Adds to the set the object fields that it contains only as parents of other fields.
 fn with_containers(fields: FieldSet, shape: Shape<'_>) -> FieldSet {
     let nodes = fields.into_nodes().into_iter().map(|(element, mut node)| {
         let below = match &element {

@@ -1,9 +1,9 @@
-//! What an artifact's manifest tells of the runtime it is for. The control plane and the nodes go by the same rules.
+//! Determines an artifact's runtime from its manifest. The control plane and the nodes share these rules.
 
 /// The host name in `image:` that means the cluster's own registry.
 pub const CLUSTER_REGISTRY: &str = "registry.local";
 
-/// Layers that are a component or module as it is.
+/// Media types of layers that are a raw component or module.
 const WASM_LAYERS: [&str; 4] = [
     "application/wasm",
     "application/vnd.wasm.content.layer.v1+wasm",
@@ -13,7 +13,7 @@ const WASM_LAYERS: [&str; 4] = [
 /// Platforms' names for WebAssembly, best first.
 const WASM_SYSTEMS: [&str; 4] = ["wasip3", "wasip2", "wasip1", "wasi"];
 
-/// True for a layer that is a component or module as it is.
+/// True for a layer that is a raw component or module.
 pub fn is_wasm_layer(media_type: &str) -> bool {
     WASM_LAYERS.contains(&media_type)
 }

@@ -1,4 +1,4 @@
-//! Kinds of the autoscaling group: one file each, the older version as another form of the newer.
+//! Kinds of the autoscaling group: one file each. The older version is converted from the newer one.
 
 mod behavior;
 pub mod horizontal_pod_autoscaler;

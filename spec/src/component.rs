@@ -1,6 +1,6 @@
-//! WebAssembly artifacts: what they are, what they ask for, and what the nodes of this version offer them.
+//! WebAssembly artifacts: their form, their imports, and the interfaces that nodes of this version provide.
 //!
-//! The node asks before it compiles one, and the API before it takes a pod that could never start.
+//! The node checks an artifact before compiling it, and the API server before accepting a pod that could never start.
 
 mod inspect;
 mod offer;
@@ -13,5 +13,5 @@ pub use self::world::{
     MissingImport, Preview, SPIN_1_ADVICE, World, is_spin_1, listed, missing_imports, of_exports,
 };
 
-/// What nodes of this version call their kubelet's version.
+/// The kubelet version that nodes of this release report.
 pub const NODE_VERSION: &str = concat!("v1.36.0+isopod-", env!("CARGO_PKG_VERSION"));

@@ -1,7 +1,7 @@
-//! Request bodies to JSON: strict checks, YAML, protobuf.
+//! Decodes request bodies to JSON: strict checks, YAML, protobuf.
 //!
-//! All decoders take bytes from the network. None panics, recurses without limit, or allocates more than a small
-//! multiple of its input. Errors speak as upstream's Go decoders do, since clients' users know those words.
+//! All decoders take untrusted input. None panics, recurses without limit, or allocates more than a small multiple of
+//! its input. Errors use the wording of upstream's Go decoders, which users already know.
 
 pub mod canonical;
 pub mod cursor;
@@ -16,8 +16,9 @@ use thiserror::Error;
 /// `serde_json` stops at 128.
 pub const MAX_DEPTH: usize = 120;
 
-/// JSON as a value of the API's types. Whoever has bytes reads them by this: the text is checked once instead of string by string, and
-/// each other way into `serde_json` is another copy of the type's decoder in the program, most of a megabyte for a pod.
+/// Decodes JSON into an API type. Use this for all byte input: UTF-8 is validated once instead of per string, and every
+/// other entry point of `serde_json` adds another copy of the type's decoder to the binary, nearly a megabyte for a
+/// pod.
 ///
 /// # Errors
 /// It is not UTF-8, not JSON, or not of that type.
@@ -32,16 +33,16 @@ pub enum DecodeError {
     /// Not JSON, or not a JSON object.
     #[error("couldn't get version/kind; json parse error: {0}")]
     Json(String),
-    /// A value whose type is not the field's.
+    /// A value has the wrong type for its field.
     #[error("{0}")]
     Type(String),
-    /// A malformed protobuf body, or one made to grow.
+    /// A malformed protobuf body, or one that expands too much.
     #[error("{0}")]
     Protobuf(String),
-    /// Not YAML, or more of it than is allowed.
+    /// Invalid YAML, or YAML that exceeds a limit.
     #[error("error converting YAML to JSON: {0}")]
     Yaml(String),
-    /// The envelope of a protobuf body names a kind that the schema has not.
+    /// The envelope of a protobuf body names a kind that is not in the schema.
     #[error("no kind {kind:?} is registered for version {api_version:?}")]
     UnknownKind {
         /// Such as `apps/v1`.
@@ -56,7 +57,7 @@ impl DecodeError {
         DecodeError::Protobuf(text.to_owned())
     }
 
-    /// What is wrong, without what was being done.
+    /// The cause, without the description of the failed operation.
     pub fn detail(&self) -> String {
         match self {
             DecodeError::Json(detail) | DecodeError::Yaml(detail) => detail.clone(),
@@ -64,7 +65,7 @@ impl DecodeError {
         }
     }
 
-    /// The `message` of the Status to answer with, when an object of kind `expected` was asked for.
+    /// The `message` of the Status response when an object of kind `expected` was expected.
     ///
     /// `found` is the kind and version that the body names, as far as it could be read; `body` is quoted in part.
     pub fn message(&self, expected: &str, found: Option<(&str, &str)>, body: &[u8]) -> String {

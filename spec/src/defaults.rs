@@ -1,6 +1,6 @@
-//! Filling absent fields. As upstream, an empty text and a zero count as absent where they mean nothing.
+//! Helpers that set defaults. As upstream, an empty string or a zero counts as absent where it has no meaning.
 
-/// Sets a text that is absent or empty.
+/// Sets a string that is absent or empty.
 pub(crate) fn text(slot: &mut Option<String>, value: &str) {
     if slot.as_deref().unwrap_or_default().is_empty() {
         *slot = Some(value.to_owned());

@@ -1,13 +1,13 @@
-//! The two texts in which members and nodes tell their metrics: OpenMetrics, and Prometheus' own format 0.0.4.
+//! The two metrics formats of members and nodes: OpenMetrics, and Prometheus' text format 0.0.4.
 //!
-//! The encoder writes the first. Samples are the same in both; the lines that name a family and its type are not.
+//! The encoder writes OpenMetrics. Sample lines are the same in both; the lines with a family's name and type differ.
 
 /// Whether the `Accept` header asks for OpenMetrics.
 pub fn is_open_metrics(accept: &str) -> bool {
     accept.contains("application/openmetrics-text")
 }
 
-/// The media type and the text for whoever sent this `Accept` header, from a `text` in OpenMetrics.
+/// Converts OpenMetrics `text` to the format that the `Accept` header requests. Returns the media type and the body.
 pub fn as_accepted(text: String, accept: &str) -> (&'static str, String) {
     if is_open_metrics(accept) {
         return ("application/openmetrics-text; version=1.0.0; charset=utf-8", text);
@@ -15,7 +15,7 @@ pub fn as_accepted(text: String, accept: &str) -> (&'static str, String) {
     let mut older = String::with_capacity(text.len());
     let mut lines = text.lines().peekable();
     while let Some(line) = lines.next() {
-        // The encoder says a family's help, and then its type.
+        // The encoder writes a family's HELP line before its TYPE line.
         let help = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' '));
         match help.zip(lines.peek().and_then(|next| older_type(next))) {
             Some(((name, help), (suffix, kind))) => {
@@ -29,7 +29,7 @@ pub fn as_accepted(text: String, accept: &str) -> (&'static str, String) {
     ("text/plain; version=0.0.4; charset=utf-8", older)
 }
 
-/// In 0.0.4 a family is named as its samples are, and there are fewer types: the end of the name, and the type.
+/// The name suffix and the type in format 0.0.4, which names a family like its samples and has fewer types.
 fn older_type(line: &str) -> Option<(&'static str, &'static str)> {
     match line.strip_prefix("# TYPE ")?.split_once(' ')?.1 {
         "counter" => Some(("_total", "counter")),

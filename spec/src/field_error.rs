@@ -1,14 +1,14 @@
-//! Validation errors: the path of a field, what is wrong with it, and the wording clients know.
+//! Validation errors: a field's path, the problem, and Kubernetes' wording.
 //!
-//! Wording and cause reasons follow `k8s.io/apimachinery/pkg/util/validation/field`. A [`Path`] borrows its
-//! parent and is only written out when an error is found, so that a valid object costs no allocation.
+//! Wording and cause reasons follow `k8s.io/apimachinery/pkg/util/validation/field`. A [`Path`] borrows its parent and
+//! is only formatted when an error is found, so that a valid object costs no allocation.
 
 use std::collections::HashSet;
 use std::fmt;
 
 use serde::Serialize;
 
-/// Where a field is in an object, as Kubernetes writes it: `spec.containers[0].image`, `data[key]`.
+/// The path of a field in Kubernetes' notation: `spec.containers[0].image`, `data[key]`.
 #[derive(Clone, Copy, Debug)]
 pub struct Path<'a> {
     parent: Option<&'a Path<'a>>,
@@ -58,7 +58,7 @@ impl fmt::Display for Path<'_> {
     }
 }
 
-/// What is wrong with a field.
+/// The type of a validation error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Problem {
     /// It refers to something that does not exist.
@@ -69,7 +69,7 @@ pub enum Problem {
     Duplicate,
     /// Its value is malformed or out of range.
     Invalid,
-    /// Its value is none of the known ones.
+    /// Its value is not one of the supported ones.
     NotSupported,
     /// Its value is well formed but not allowed here or now.
     Forbidden,
@@ -145,7 +145,7 @@ macro_rules! shown_plainly {
 }
 shown_plainly!(i32, i64, usize, bool);
 
-/// A string in double quotes with the escapes of Go's `%q`, which clients and people compare against.
+/// Quotes a string with the escapes of Go's `%q`, as clients expect.
 pub fn quote(text: &str) -> String {
     use fmt::Write;
     let mut quoted = String::with_capacity(text.len() + 2);
@@ -167,12 +167,12 @@ pub fn quote(text: &str) -> String {
     quoted
 }
 
-/// One thing wrong with one field.
+/// One validation error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldError {
     /// The field, as [`Path`] writes it.
     pub field: String,
-    /// What is wrong.
+    /// The type of the error.
     pub problem: Problem,
     /// The message without the field: `Invalid value: "x": must be …`.
     pub body: String,
@@ -184,17 +184,17 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// Everything wrong with an object, in the order found.
+/// The validation errors of an object, in the order found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldErrors(Vec<FieldError>);
 
 impl FieldErrors {
-    /// No errors yet.
+    /// An empty list.
     pub const fn new() -> FieldErrors {
         FieldErrors(Vec::new())
     }
 
-    /// True while nothing is wrong.
+    /// True if there are no errors.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -209,14 +209,14 @@ impl FieldErrors {
         self.0.iter()
     }
 
-    /// Drops those that are among the others too.
+    /// Removes the errors that are also in `others`.
     pub fn remove(&mut self, others: &FieldErrors) {
         let others: HashSet<_> = others.iter().map(|error| (&error.field, &error.body)).collect();
         self.0.retain(|error| !others.contains(&(&error.field, &error.body)));
     }
 
     fn push(&mut self, path: &Path<'_>, problem: Problem, value: Option<Shown>, detail: &str) {
-        /// More are not kept: a short body may have a million.
+        /// Further errors are dropped: a short body can cause a million.
         const ERRORS_MAX: usize = 1000;
         if self.0.len() >= ERRORS_MAX {
             return;
@@ -246,7 +246,7 @@ impl FieldErrors {
         self.push(path, Problem::TypeInvalid, Some(value.into()), detail);
     }
 
-    /// The value refers to something that is not there.
+    /// The value refers to something that does not exist.
     pub fn not_found(&mut self, path: &Path<'_>, value: impl Into<Shown>) {
         self.push(path, Problem::NotFound, Some(value.into()), "");
     }

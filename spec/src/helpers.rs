@@ -22,7 +22,7 @@ pub fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or_default()
 }
 
-/// The name, or `""` for an object whose name the server still has to make.
+/// The name, or `""` if the server has not generated it yet.
 pub fn name(meta: &ObjectMeta) -> &str {
     meta.name.as_deref().unwrap_or_default()
 }
@@ -38,12 +38,12 @@ pub fn namespace(meta: &ObjectMeta) -> &str {
     meta.namespace.as_deref().unwrap_or_default()
 }
 
-/// True when the object with this uid controls the object.
+/// True when the object's controller has this uid.
 pub fn is_controlled_by(meta: &ObjectMeta, owner_uid: &str) -> bool {
     controller_of(meta).is_some_and(|owner| owner.uid == owner_uid)
 }
 
-/// A reference that makes `owner` the controller of what carries it.
+/// An owner reference that makes `owner` the controller.
 pub fn controller_reference(api_version: &str, kind: &str, owner: &ObjectMeta) -> OwnerReference {
     OwnerReference {
         api_version: api_version.to_owned(),
@@ -55,12 +55,12 @@ pub fn controller_reference(api_version: &str, kind: &str, owner: &ObjectMeta) -
     }
 }
 
-/// Gives an object without controller the controller `owner`.
+/// Makes `owner` the controller of an object that has none.
 pub fn adopt<T: Metadata<Ty = ObjectMeta>>(object: &mut T, owner: OwnerReference) {
     object.metadata_mut().owner_references.get_or_insert_default().push(owner);
 }
 
-/// Takes the reference to `owner_uid` away.
+/// Removes the owner reference to `owner_uid`.
 pub fn release<T: Metadata<Ty = ObjectMeta>>(object: &mut T, owner_uid: &str) {
     if let Some(owners) = &mut object.metadata_mut().owner_references {
         owners.retain(|owner| owner.uid != owner_uid);
@@ -90,7 +90,7 @@ pub fn has_labels(meta: &ObjectMeta, wanted: &StringMap) -> bool {
     }
 }
 
-/// Time as the API shows it: whole seconds.
+/// The time truncated to whole seconds, as the API shows it.
 pub fn stamp(now: Timestamp) -> Time {
     Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
 }
@@ -112,7 +112,7 @@ pub fn some_count(count: i32) -> Option<i32> {
     (count != 0).then_some(count)
 }
 
-/// A number, or a percentage of `total` rounded up. Validation has kept out everything else.
+/// A number, or a percentage of `total` rounded up. Validation rejects all other values.
 pub fn part_of(value: &IntOrString, total: usize) -> usize {
     match value {
         IntOrString::Int(number) => usize::try_from(*number).unwrap_or(0),
@@ -123,7 +123,7 @@ pub fn part_of(value: &IntOrString, total: usize) -> usize {
     }
 }
 
-/// A count as the API has it.
+/// Converts a count to the API's integer type.
 pub fn count(number: usize) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
@@ -141,12 +141,12 @@ pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
 
-/// True when all containers have ended for good.
+/// True when the pod is in a terminal phase.
 pub fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// True for a pod that counts as a replica: neither finished nor on its way out.
+/// True for a pod that counts as a replica: neither finished nor terminating.
 pub fn is_active(pod: &Pod) -> bool {
     !is_finished(pod) && !is_terminating(&pod.metadata)
 }
@@ -171,7 +171,7 @@ pub fn ready_since(pod: &Pod) -> Option<&Time> {
     pod_condition(pod, "Ready").filter(|ready| ready.status == "True")?.last_transition_time.as_ref()
 }
 
-/// Whether a pod has been ready for long enough, and if not, when to look again.
+/// Whether a pod has been ready for long enough, and if not, when to check again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Availability {
     /// Ready for at least the required time.
@@ -182,7 +182,7 @@ pub enum Availability {
     NotReady,
 }
 
-/// Judges a ready pod by `minReadySeconds`.
+/// A pod's availability under `minReadySeconds`.
 pub fn availability(pod: &Pod, min_ready: Duration, now: Timestamp) -> Availability {
     if !is_ready(pod) {
         return Availability::NotReady;

@@ -75,7 +75,7 @@ pub fn check_name(name: &str) -> Result<(), Invalid> {
     if is_valid { Ok(()) } else { Err(Invalid::Name(name.chars().take(MAX_NAME_BYTES).collect())) }
 }
 
-/// What operations count against the limits of a request.
+/// The size of operations, as counted against the limits of a request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Size {
     keys: usize,
@@ -246,7 +246,7 @@ impl Write {
 pub struct WriteResponse {
     /// The revision of the data, for [`RequestId::since`].
     pub revision: u64,
-    /// One result for each write. `None` if this attempt was not applied because the members no longer know whether an
+    /// One result for each write. `None` if this attempt was not applied because the members cannot tell whether an
     /// earlier one was. If there was no earlier one, send the request again with the new `since`.
     pub results: Option<Vec<WriteResult>>,
 }
@@ -275,7 +275,7 @@ pub struct StoreList {
     pub stores: Vec<StoreSummary>,
     /// Whether more stores follow.
     pub more: bool,
-    /// What the namespace counts against its quota.
+    /// The namespace's usage against its quota.
     pub used_bytes: u64,
     /// The quota of the namespace.
     pub quota_bytes: u64,
@@ -289,11 +289,11 @@ pub struct StoreSummary {
     pub name: String,
     /// The number of keys.
     pub keys: u64,
-    /// What it counts against the quota.
+    /// Its usage against the quota.
     pub used_bytes: u64,
 }
 
-/// Makes the member that receives it found a new Raft group, which the other members then join.
+/// Makes the receiving member create a new Raft group, which the other members then join.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RecoverRequest {
@@ -304,7 +304,7 @@ pub struct RecoverRequest {
 /// The response to a [`RecoverRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoverResponse {
-    /// The member that founded the new group.
+    /// The member that created the new group.
     pub member: u64,
 }
 

@@ -1,8 +1,9 @@
-//! Who owns which field of an object: `metadata.managedFields`.
+//! Field ownership: `metadata.managedFields`.
 //!
-//! Every write is compared with what it changed, and its manager then owns those fields. Rules and limits are those of
-//! `k8s.io/apimachinery/pkg/util/managedfields` and of structured-merge-diff: see [`crate::apply`] for what owning a
-//! field is good for. All is pure, and works on JSON text: comparing costs as much as what differs.
+//! Every write is compared with the previous object, and its manager becomes the owner of the changed fields. Rules and
+//! limits are those of `k8s.io/apimachinery/pkg/util/managedfields` and of structured-merge-diff; see [`crate::apply`]
+//! for the effect of ownership. All functions are pure and work on JSON text, so a comparison costs in proportion to
+//! the difference.
 
 pub(crate) mod compare;
 mod edit;
@@ -32,16 +33,16 @@ use self::shape::Shape;
 use crate::resource::Target;
 use crate::schema::MessageRef;
 
-/// No more than so many entries of updates are kept apart, as upstream.
+/// Maximum number of separate Update entries, as upstream.
 const UPDATES_MAX: usize = 10;
 
-/// The manager that the oldest updates are counted to when there are too many.
+/// The manager into which the oldest Update entries are merged when there are too many.
 const ANCIENT: &str = "ancient-changes";
 
 /// The longest name of a manager, in bytes, as upstream.
 pub const MANAGER_BYTES_MAX: usize = 128;
 
-/// Fields of metadata that nobody owns: the server's own, and those that say which object it is.
+/// Metadata fields that have no owner: those that the server sets, and those that identify the object.
 const UNOWNED: [&str; 9] = [
     "clusterName",
     "creationTimestamp",
@@ -54,20 +55,20 @@ const UNOWNED: [&str; 9] = [
     "uid",
 ];
 
-/// Who writes an object, and what of it.
+/// The manager and the target of a write.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer<'a> {
     /// The manager's name.
     pub manager: &'a str,
-    /// The version in which it writes: `apps/v1`.
+    /// The API version of the write, such as `apps/v1`.
     pub api_version: &'a str,
-    /// Which part of the object.
+    /// The part of the object that is written.
     pub target: Target,
-    /// Whether `status` is a part of its own, which writes to the rest do not reach.
+    /// Whether `status` is a subresource, which writes to the main resource do not affect.
     pub has_status: bool,
-    /// The object's type; `None` when it has none.
+    /// The object's schema, if it has one.
     pub schema: Option<MessageRef<'a>>,
-    /// When.
+    /// The time of the write.
     pub now: Timestamp,
 }
 
@@ -89,8 +90,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Whether writes of this kind are accounted for. As upstream, what the scheduler and the namespace controller
-    /// decide is nobody's.
+    /// Whether this write is tracked. As upstream, the scheduler's and the namespace controller's decisions have no
+    /// owner.
     fn is_accounted(&self) -> bool {
         !matches!(self.target, Target::Binding | Target::Finalize)
     }
@@ -107,7 +108,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Whether this write reaches the field `name` of the object itself.
+    /// Whether this write can change the top-level field `name`.
     fn reaches(&self, name: &str) -> bool {
         match name {
             "apiVersion" | "kind" => false,
@@ -117,12 +118,12 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Whether a field of metadata is anybody's.
+    /// Whether a metadata field can have an owner.
     fn owns_metadata(name: &str) -> bool {
         !UNOWNED.contains(&name)
     }
 
-    /// Takes out of a set what nobody owns and what this write does not reach.
+    /// Removes from a set the fields that have no owner or that this write cannot change.
     pub(crate) fn reach(&self, fields: &mut FieldSet) {
         fields.retain(|element, node| match element {
             Element::Field(name) if !self.reaches(name) => *node = Node::default(),
@@ -150,7 +151,7 @@ fn timestamp(now: Timestamp) -> String {
     Timestamp::from_second(now.as_second()).unwrap_or(now).to_string()
 }
 
-/// The `managedFields` of a new object, as JSON: its maker owns all of it. `new` is the object's JSON.
+/// The `managedFields` of a new object, as JSON: its creator owns every field. `new` is the object's JSON.
 pub fn after_create(writer: &Writer<'_>, new: &str) -> Option<String> {
     let mut text = Vec::with_capacity(1024);
     text.push(b'[');
@@ -162,11 +163,11 @@ pub fn after_create(writer: &Writer<'_>, new: &str) -> Option<String> {
     is_owned.then(|| String::from_utf8(text).expect("JSON is UTF-8"))
 }
 
-/// The `managedFields` of a changed object, as JSON. `stored` is what they were, `old` and `new` are the object's
-/// states without them.
+/// The `managedFields` of an updated object, as JSON. `stored` is their previous value; `old` and `new` are the
+/// object's states without them.
 ///
-/// `given` is what the client sent of them: they replace what is stored, and an empty list, or one empty entry, ends the
-/// accounting. An object for which no account is kept gets none by being changed.
+/// `given` are the managed fields that the client sent. They replace the stored ones, and an empty list or a single
+/// empty entry turns tracking off. An update does not start tracking for an untracked object.
 pub fn after_update<'m>(
     writer: &Writer<'_>,
     stored: Option<&'m str>,
@@ -193,19 +194,19 @@ pub fn after_update<'m>(
     record(&before, writer, changes).map(Cow::Owned)
 }
 
-/// Whether two `managedFields`, as JSON, say the same, whenever it came about.
+/// Whether two `managedFields`, as JSON, are equal apart from their timestamps.
 pub fn same_but_for_times(a: Option<&str>, b: Option<&str>) -> bool {
     let read = |text: Option<&str>| text.map_or_else(|| Some(Managed::default()), Managed::read);
     a == b || read(a).is_some_and(|a| read(b).is_some_and(|b| a.equals_but_for_times(&b)))
 }
 
-/// What a client sent of managed fields.
+/// The managed fields that a client sent.
 enum Given {
-    /// It wants none.
+    /// A request to clear them.
     Reset,
-    /// Nothing that could be used.
+    /// Nothing usable.
     Unusable,
-    /// These.
+    /// Entries that replace the stored ones.
     Managed(Managed),
 }
 
@@ -222,7 +223,7 @@ impl Given {
     }
 }
 
-/// As the JSON that is stored; `None` when nobody owns anything.
+/// The JSON to store; `None` when no field has an owner.
 pub(crate) fn to_text(managed: &Managed) -> Option<String> {
     write(managed, |fields, text| fields.write(text))
 }
@@ -236,8 +237,8 @@ fn write<F>(managed: &Managed<F>, write_fields: impl Fn(&F, &mut Vec<u8>)) -> Op
     Some(String::from_utf8(text).expect("JSON is UTF-8"))
 }
 
-/// Accounts for an update: its manager owns what it wrote, others no longer do, and what is gone is nobody's. The fields
-/// of the others are text that is copied, but where the update touches them.
+/// Records an update: its manager becomes the only owner of the written fields, and removed fields lose their owners.
+/// Other managers' fields are copied as text unless the update touches them.
 fn record(before: &str, writer: &Writer<'_>, changes: Changes) -> Option<String> {
     let mut managed = Managed::read_entries(before)?;
     let Changes { written, removed } = changes;
@@ -265,11 +266,11 @@ fn record(before: &str, writer: &Writer<'_>, changes: Changes) -> Option<String>
     }
 }
 
-/// Merges the oldest updates, those of each version for themselves, until there are `surplus` fewer.
+/// Merges the oldest Update entries, separately for each API version, until there are `surplus` fewer.
 fn merge_ancient(managed: Managed, mut surplus: usize) -> Managed {
     let (mut updates, mut entries): (Vec<Entry>, Vec<Entry>) =
         managed.entries.into_iter().partition(|entry| entry.operation == Operation::Update);
-    // What was merged before is the oldest of all.
+    // An already merged entry counts as the oldest.
     let age = |entry: &Entry| (entry.manager != ANCIENT, entry.time.clone(), entry.manager.clone());
     updates.sort_by_cached_key(age);
     let mut merged: Vec<Entry> = Vec::new();

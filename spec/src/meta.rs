@@ -15,16 +15,16 @@ pub use syntax::{
     label_value_faults, path_segment_faults, port_name_faults, qualified_name_faults,
 };
 
-/// Where objects of a kind live.
+/// Whether objects of a kind are namespaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// In a namespace.
     Namespaced,
-    /// In the cluster.
+    /// Cluster-wide.
     Cluster,
 }
 
-/// What a name of this kind must look like.
+/// The syntax that the names of a kind must follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameRule {
     /// `a.b-c.d`, at most 253 bytes: most kinds.
@@ -33,20 +33,20 @@ pub enum NameRule {
     Dns1123Label,
     /// As the label, and beginning with a letter: services.
     Dns1035Label,
-    /// Anything that can stand between two slashes of a path: RBAC.
+    /// Any valid URL path segment: RBAC.
     PathSegment,
 }
 
-/// Text of the error of a field that may not change.
+/// The error message for a change of an immutable field.
 pub const IMMUTABLE: &str = "field is immutable";
 
-/// Finalizer that keeps an object until its dependents are gone.
+/// Finalizer that keeps an object until its dependents are deleted.
 pub const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 
-/// Finalizer that keeps an object until its dependents have been set free.
+/// Finalizer that keeps an object until its dependents are orphaned.
 pub const ORPHAN_FINALIZER: &str = "orphan";
 
-/// Keys and values of all annotations together: more would make every list of the kind slow.
+/// Maximum total size of annotation keys and values. More would make every list of the kind slow.
 const ANNOTATIONS_MAX_BYTES: usize = 256 * 1024;
 
 /// A name is at most this long before its random suffix, so that the whole fits a label (63).
@@ -57,7 +57,7 @@ const SUFFIX_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
 const METADATA: Path<'_> = Path::new("metadata");
 
-/// The base, cut to fit, and five characters chosen by the seed.
+/// Truncates the base to fit and appends five characters chosen by the seed.
 pub fn generate_name(base: &str, seed: u64) -> String {
     let mut cut = base.len().min(GENERATED_BASE_MAX_BYTES);
     while !base.is_char_boundary(cut) {
@@ -74,7 +74,7 @@ pub fn generate_name(base: &str, seed: u64) -> String {
     name
 }
 
-/// What is wrong with a name of a kind; empty when nothing is.
+/// The syntax errors of a name; empty if it is valid.
 pub fn name_faults(rule: NameRule, name: &str) -> Vec<String> {
     match rule {
         NameRule::Dns1123Subdomain => dns_1123_subdomain_faults(name),
@@ -84,7 +84,7 @@ pub fn name_faults(rule: NameRule, name: &str) -> Vec<String> {
     }
 }
 
-/// What is wrong with the base of a generated name: a separator may end it.
+/// The syntax errors of a `generateName` prefix, which may end with a separator.
 fn name_base_faults(rule: NameRule, base: &str) -> Vec<String> {
     match base.strip_suffix('-') {
         Some(stem) if rule != NameRule::PathSegment => name_faults(rule, &format!("{stem}a")),
@@ -92,7 +92,7 @@ fn name_base_faults(rule: NameRule, base: &str) -> Vec<String> {
     }
 }
 
-/// Checks the metadata of a new object. Its name has been generated if it was to be.
+/// Checks the metadata of a new object. A name from `generateName` must already be set.
 pub fn validate(meta: &ObjectMeta, scope: Scope, rule: NameRule, errors: &mut FieldErrors) {
     let generate_name = meta.generate_name.as_deref().unwrap_or_default();
     if !generate_name.is_empty() {
@@ -141,7 +141,7 @@ pub fn validate_update(meta: &ObjectMeta, old: &ObjectMeta, errors: &mut FieldEr
     validate_common(meta, errors);
 }
 
-/// Says so when a field changed that may not.
+/// Reports an error if an immutable field changed.
 pub fn immutable<T: PartialEq + serde::Serialize>(
     path: &Path<'_>,
     new: &T,
@@ -183,7 +183,7 @@ pub fn validate_annotations(
     errors: &mut FieldErrors,
 ) {
     for key in annotations.keys() {
-        // Upper case is allowed here, other than in labels.
+        // Unlike in labels, upper case is allowed here.
         for fault in qualified_name_faults(&key.to_lowercase()) {
             errors.invalid(path, key, &fault);
         }
@@ -244,7 +244,8 @@ fn validate_finalizers(finalizers: &[String], errors: &mut FieldErrors) {
     }
 }
 
-/// Finalizers of built-in kinds say whose they are. Those of custom kinds need not, and many operators' do not.
+/// Finalizers of built-in kinds must be domain-qualified. Those of custom kinds need not be, and many operators' are
+/// not.
 pub(crate) fn qualified_finalizers(
     finalizers: Option<&Vec<String>>,
     list: &Path<'_>,

@@ -1,7 +1,7 @@
-//! Kinds of the metrics group: what pods and nodes use. Measured when asked for, and never stored.
+//! Kinds of the metrics group: resource usage of pods and nodes. Measured on request, and never stored.
 //!
-//! The types are written here because no crate has them; fields as in `k8s.io/metrics/pkg/apis/metrics/v1beta1`, columns
-//! as metrics-server makes them.
+//! The types are defined here because no crate has them. Fields follow `k8s.io/metrics/pkg/apis/metrics/v1beta1`, and
+//! columns follow metrics-server.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub const GROUP: &str = "metrics.k8s.io";
 /// Amounts by resource: `cpu` and `memory`.
 pub type Usage = BTreeMap<String, Quantity>;
 
-/// What a node uses.
+/// The resource usage of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeMetrics {
     /// Name and labels are the Node's.
@@ -30,11 +30,11 @@ pub struct NodeMetrics {
     pub timestamp: Time,
     /// The time over which processor time was averaged, as Go writes durations.
     pub window: String,
-    /// All that the machine uses.
+    /// The usage of the whole machine.
     pub usage: Usage,
 }
 
-/// What a pod uses.
+/// The resource usage of a pod.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PodMetrics {
     /// Name, namespace and labels are the Pod's.
@@ -43,20 +43,20 @@ pub struct PodMetrics {
     pub timestamp: Time,
     /// The time over which processor time was averaged, as Go writes durations.
     pub window: String,
-    /// The containers that run.
+    /// The running containers.
     pub containers: Vec<ContainerMetrics>,
 }
 
-/// What a container uses.
+/// The resource usage of a container.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ContainerMetrics {
     /// Its name in the pod.
     pub name: String,
-    /// What it uses.
+    /// Its CPU and memory usage.
     pub usage: Usage,
 }
 
-/// Amounts as they are told: billionths of a core, and bytes.
+/// Builds a usage from nanocores and bytes.
 pub fn usage(nanocores: u64, memory_bytes: u64) -> Usage {
     let memory = Amount::bytes(i64::try_from(memory_bytes).unwrap_or(i64::MAX));
     let cpu = if nanocores == 0 { "0".to_owned() } else { format!("{nanocores}n") };
@@ -143,12 +143,12 @@ impl PodMetrics {
     }
 }
 
-/// Zero for a resource that is not there.
+/// Zero for a missing resource.
 pub fn amount(usage: &Usage, resource: &str) -> Amount {
     usage.get(resource).and_then(|quantity| Amount::try_from(quantity).ok()).unwrap_or(Amount::ZERO)
 }
 
-/// What the OpenAPI documents say about a type or a field: no crate has texts for these.
+/// The OpenAPI description of a type or a field. No crate provides these.
 pub(crate) fn described(message: &str, field: &str) -> Option<&'static str> {
     let kind = message.strip_prefix("io.k8s.metrics.pkg.apis.metrics.v1beta1.")?;
     Some(match (kind, field) {

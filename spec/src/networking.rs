@@ -1,4 +1,4 @@
-//! Kinds of the networking.k8s.io group: one file each. Nothing acts on them yet.
+//! Kinds of the networking.k8s.io group: one file each.
 
 pub mod ingress;
 pub mod ingress_class;

@@ -2,7 +2,7 @@
 
 pub mod runtime_class;
 
-/// The group in which members are when they call a node's own server. It has no rights at the API.
+/// The group that members authenticate with when they call a node's server. It has no permissions in the API.
 pub const CALLERS: &str = "system:node-callers";
 
 /// The default port of the link between nodes.
@@ -18,7 +18,8 @@ pub const INGRESS_ADDRESS_ANNOTATION: &str = "isopod.dev/ingress-address";
 #[doc(hidden)]
 pub const VOLUMES_ID_ANNOTATION: &str = "isopod.dev/volumes-id";
 
-/// Identifies the directory in which a Node makes volumes now. A volume that was made under another ID is not created anew.
+/// Identifies the directory in which a Node currently creates volumes. A volume created under another ID is not
+/// recreated.
 #[doc(hidden)]
 pub fn volumes_id(node: &k8s_openapi::api::core::v1::Node) -> &str {
     let annotated = node.metadata.annotations.as_ref().and_then(|all| all.get(VOLUMES_ID_ANNOTATION));

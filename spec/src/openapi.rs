@@ -1,8 +1,8 @@
-//! OpenAPI v3 documents, one for each group and version, made from the kinds' declarations and the schema table; and
-//! one document of version 2, made from all of them.
+//! OpenAPI v3 documents, one per group and version, built from the kinds' declarations and the schema table; and one v2
+//! document built from all of them.
 //!
-//! Clients read them to validate, to explain, and to compute patches (`kubectl apply` takes its merge keys from
-//! here), so names, extensions and descriptions are upstream's. A document is made when first asked for.
+//! Clients read them to validate, to explain, and to compute patches (`kubectl apply` takes its merge keys from here),
+//! so names, extensions and descriptions are upstream's. A document is built on first request.
 
 mod descriptions;
 mod paths;
@@ -32,17 +32,17 @@ pub struct Documents {
     version_2_protobuf: OnceLock<Vec<u8>>,
 }
 
-/// What a document describes, and the document once it is made.
+/// The kinds that a document describes, and the document once it is built.
 struct Described {
     kinds: Vec<Arc<Kind>>,
     document: OnceLock<Document>,
 }
 
-/// What `/openapi/v3/<path>` answers with.
+/// The response of `/openapi/v3/<path>`.
 pub struct Document {
     /// The document.
     pub json: Vec<u8>,
-    /// Of its content: hexadecimal digits. It is the `hash` of the document's address, and its entity tag.
+    /// The content hash in hexadecimal. It is the `hash` parameter of the document's URL, and its ETag.
     pub hash: String,
 }
 
@@ -55,12 +55,12 @@ pub(crate) struct GroupVersion {
 }
 
 impl Documents {
-    /// The documents of these kinds; none is made yet.
+    /// The documents of these kinds. None is built yet.
     pub fn new(kinds: &Kinds) -> Documents {
         Documents::default().updated(kinds)
     }
 
-    /// The documents of these kinds. Those that describe the same kinds as before are kept as they are.
+    /// The documents of these kinds. Those whose kinds did not change are reused.
     #[must_use]
     pub fn updated(&self, kinds: &Kinds) -> Documents {
         let mut documents = BTreeMap::new();
@@ -80,7 +80,7 @@ impl Documents {
         Documents { documents, ..Documents::default() }
     }
 
-    /// What `/openapi/v3` answers with: the address of every document. Makes them all, since addresses have hashes.
+    /// The response of `/openapi/v3`: the URL of every document. Builds them all, because the URLs contain hashes.
     pub fn index(&self) -> Vec<u8> {
         let mut paths = serde_json::Map::new();
         for path in self.documents.keys() {
@@ -98,7 +98,7 @@ impl Documents {
         Some(described.document.get_or_init(|| Document::new(document_json(&described.kinds, served))))
     }
 
-    /// What `/openapi/v2` answers with: all documents as one, in the words of version 2. `server` is its version.
+    /// The response of `/openapi/v2`: all documents merged into one v2 document. `server` is the server's version.
     pub fn version_2(&self, server: &str) -> &Document {
         self.version_2.get_or_init(|| {
             let mut builder = version2::Builder::default();
@@ -138,7 +138,7 @@ impl Document {
 }
 
 impl GroupVersion {
-    /// `api/v1`, `apis/apps/v1`: of the document, and with a slash before it of the resources.
+    /// `api/v1` or `apis/apps/v1`: the document's path and, with a leading slash, the prefix of its resources.
     fn root(&self) -> String {
         if self.group.is_empty() {
             format!("api/{}", self.version)

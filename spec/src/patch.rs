@@ -1,7 +1,7 @@
-//! JSON patch, merge patch and strategic merge patch: a patch and an object make the patched object.
+//! JSON patch, merge patch and strategic merge patch.
 //!
-//! Patches come from the network: their number of operations, their depth, and what they make the object grow to
-//! are bounded. Server-side apply is not a patch in this sense.
+//! Patches are untrusted input: their number of operations, their depth, and the size of the result are bounded.
+//! Server-side apply is handled separately.
 
 mod json;
 mod merge;
@@ -16,7 +16,7 @@ use crate::managed::level::members;
 use crate::schema::MessageRef;
 pub use strategic::since;
 
-/// What a patch's media type says it is.
+/// The type of a patch, from its media type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatchType {
     /// `application/json-patch+json`: a list of operations (RFC 6902).
@@ -31,10 +31,10 @@ pub enum PatchType {
 #[derive(Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PatchError {
-    /// The patch itself is wrong (400).
+    /// The patch itself is malformed (400).
     #[error("{0}")]
     Malformed(String),
-    /// The patch does not fit the object: a failed `test`, a path that is not there (422).
+    /// The patch does not apply to the object: a failed `test`, or a missing path (422).
     #[error("the server rejected our request due to an error in our request: {0}")]
     Rejected(String),
     /// Too many operations, or the object would grow too large (413).
@@ -45,8 +45,8 @@ pub enum PatchError {
     Unsupported,
 }
 
-/// Applies a patch to an object, which is JSON that this program wrote; so is the patched one. `schema` is the object's
-/// type, which only a strategic merge needs.
+/// Applies a patch to an object, which must be JSON that this program wrote, and returns the patched JSON. `schema` is
+/// the object's type, which only a strategic merge needs.
 ///
 /// # Errors
 /// See [`PatchError`].
@@ -72,7 +72,7 @@ pub fn apply(
     }
 }
 
-/// Whether the patch leaves everything but the object's metadata as it is. False also where that is not plain to see.
+/// Whether the patch changes only the object's metadata. False if that cannot easily be determined.
 pub fn is_about_metadata(kind: PatchType, patch: &[u8]) -> bool {
     let text = std::str::from_utf8(patch).unwrap_or_default();
     let mut members = members(text).into_iter().peekable();

@@ -9,7 +9,7 @@ use std::ops::{Add, AddAssign, Sub};
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-/// Billionths in one.
+/// Billionths per unit.
 const NANOS: i128 = 1_000_000_000;
 
 /// The largest amount, in billionths.
@@ -39,18 +39,18 @@ const BINARY: [(&str, i128); 6] = [
     ("Ei", NANOS << 60),
 ];
 
-/// Why a text is no amount.
+/// Why a string is not a valid quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// It does not begin with a number.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Form,
-    /// What follows the number is no suffix.
+    /// The suffix is unknown.
     #[error("unable to parse quantity's suffix")]
     Suffix,
 }
 
-/// Which family of suffixes an amount was written with, and is printed with again.
+/// The family of suffixes that an amount was written with, and is printed with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
     Decimal,
@@ -66,7 +66,7 @@ pub struct Amount {
 }
 
 impl Amount {
-    /// Nothing.
+    /// Zero.
     pub const ZERO: Amount = Amount { nanos: 0, format: Format::Decimal };
 
     /// A whole number of units.
@@ -74,7 +74,7 @@ impl Amount {
         Amount { nanos: i128::from(units) * NANOS, format: Format::Decimal }
     }
 
-    /// Thousandths: cpu.
+    /// Thousandths of a unit, as used for CPU.
     pub fn millis(millis: i64) -> Amount {
         Amount {
             nanos: (i128::from(millis) * 1_000_000).clamp(-MAX_NANOS, MAX_NANOS),
@@ -87,7 +87,7 @@ impl Amount {
         Amount { nanos: i128::from(bytes) * NANOS, format: Format::Binary }
     }
 
-    /// Reads an amount; finer parts than a billionth are rounded up, larger ones than 2^63 - 1 capped.
+    /// Parses an amount. Fractions of a billionth are rounded up, and values above 2^63 - 1 are capped.
     pub fn parse(text: &str) -> Result<Amount, ParseError> {
         let (negative, unsigned) = match text.as_bytes().first() {
             Some(b'-') => (true, &text[1..]),
@@ -115,7 +115,7 @@ impl Amount {
         saturate(ceil_div(self.nanos, 1_000_000))
     }
 
-    /// The amount in units, as near as a floating point number comes.
+    /// The amount in units, as the nearest floating point number.
     pub fn approximate(self) -> f64 {
         self.nanos as f64 / NANOS as f64
     }
@@ -135,7 +135,7 @@ impl Amount {
         self.nanos % NANOS == 0
     }
 
-    /// The amount rounded up to thousandths, the finest that objects keep.
+    /// The amount rounded up to thousandths, the precision of stored objects.
     #[must_use]
     pub fn rounded_to_milli(self) -> Amount {
         Amount { nanos: ceil_div(self.nanos, 1_000_000) * 1_000_000, format: self.format }
@@ -144,7 +144,7 @@ impl Amount {
 
 /// How a suffix scales the number before it.
 enum Unit {
-    /// By so many billionths.
+    /// By this many billionths.
     Nanos(i128),
     /// By a power of ten: the decimal point moves.
     PowerOfTen(i32),
@@ -167,7 +167,7 @@ fn scale(whole: &str, fraction: &str, unit: &Unit) -> i128 {
     match *unit {
         Unit::Nanos(nanos) => in_nanos(whole, fraction, nanos),
         Unit::PowerOfTen(exponent) => {
-            // Beyond this everything is capped or vanishes, whatever the digits.
+            // Beyond this range every value is capped or underflows, whatever its digits.
             let shift = exponent.clamp(-64, 64);
             let zeros = "0".repeat(shift.unsigned_abs() as usize);
             let digits = match shift < 0 {
@@ -184,12 +184,12 @@ fn scale(whole: &str, fraction: &str, unit: &Unit) -> i128 {
 }
 
 fn in_nanos(whole: &str, fraction: &str, unit: i128) -> i128 {
-    /// More digits than these are far below a billionth of the largest unit.
+    /// Further digits are far below a billionth, even of the largest unit.
     const PLACES: usize = 18;
     const TEN_TO_PLACES: i128 = 1_000_000_000_000_000_000;
     let mut nanos: i128 = 0;
     for digit in whole.bytes() {
-        // Capping each step keeps an endless row of digits from overflowing.
+        // Capping at each step keeps a very long number from overflowing.
         nanos = (nanos * 10 + i128::from(digit - b'0')).min(MAX_NANOS);
     }
     nanos = nanos.saturating_mul(unit).min(MAX_NANOS);
@@ -197,7 +197,7 @@ fn in_nanos(whole: &str, fraction: &str, unit: i128) -> i128 {
     for digit in fraction.bytes().chain(std::iter::repeat(b'0')).take(PLACES) {
         part = part * 10 + i128::from(digit - b'0');
     }
-    // Anything in the digits that were cut still rounds up.
+    // Any nonzero truncated digit still rounds up.
     let rest = fraction.bytes().skip(PLACES).any(|digit| digit != b'0');
     let part = match unit % NANOS {
         0 => ceil_div(part * (unit / NANOS) + i128::from(rest), TEN_TO_PLACES / NANOS),
@@ -275,13 +275,13 @@ impl Sum for Amount {
     }
 }
 
-/// The canonical form: no fraction, the largest suffix that needs none.
+/// The canonical form: the largest suffix that needs no fraction.
 impl fmt::Display for Amount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.nanos == 0 {
             return f.write_str("0");
         }
-        // Small amounts print the same in both families, and only decimal suffixes can say a fraction.
+        // Small amounts print the same in both families, and only decimal suffixes can express a fraction.
         if self.format == Format::Binary && self.nanos.abs() >= 1024 * NANOS && self.is_whole() {
             let whole = self.nanos;
             return match BINARY.iter().rev().find(|(_, nanos)| whole % nanos == 0) {
@@ -317,8 +317,8 @@ impl From<Amount> for Quantity {
     }
 }
 
-/// Rewrites a quantity in its canonical form, rounded up to thousandths, as it is stored. One that cannot be read
-/// is left for validation to refuse.
+/// Rewrites a quantity in its stored form: canonical, and rounded up to thousandths. An invalid one is left for
+/// validation to reject.
 pub fn canonicalize(quantity: &mut Quantity) {
     if let Ok(amount) = Amount::parse(&quantity.0) {
         let canonical = amount.rounded_to_milli().to_string();

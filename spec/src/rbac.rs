@@ -1,9 +1,9 @@
-//! Kinds of rbac.authorization.k8s.io: who may do what.
+//! Kinds of rbac.authorization.k8s.io: roles and their bindings.
 //!
 //! Rules: `pkg/apis/rbac/validation`, `pkg/apis/rbac/v1/defaults.go`.
 
 pub mod binding;
 pub mod role;
 
-/// The group of all of them.
+/// The API group of the RBAC kinds.
 pub const GROUP: &str = "rbac.authorization.k8s.io";

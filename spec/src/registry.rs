@@ -1,4 +1,4 @@
-//! The one list of kinds, and the ways to find one.
+//! The registry of kinds, and its lookup functions.
 
 use std::any::TypeId;
 use std::collections::HashMap;
@@ -103,12 +103,12 @@ pub fn builtin() -> &'static Kinds {
 /// The kind of an upstream type.
 ///
 /// # Panics
-/// When the type is not in the list of this build, which is a mistake in the code that asks.
+/// If the type is not registered, which is a bug in the caller.
 pub fn kind_of<T: Resource>() -> &'static Arc<Kind> {
     BUILTIN.of_type(TypeId::of::<T>()).expect("every type that implements Resource is in the registry")
 }
 
-/// The slashes of `/registry/group/plural/`.
+/// The number of slashes in `/registry/group/plural/`.
 const ROOT_SLASHES: usize = 4;
 
 /// A set of kinds in the order discovery lists them: by group, then as added.
@@ -116,9 +116,9 @@ const ROOT_SLASHES: usize = 4;
 pub struct Kinds {
     kinds: Vec<Arc<Kind>>,
     by_type: HashMap<TypeId, usize>,
-    /// Positions by plural name, of which several groups and versions may have one.
+    /// Positions by plural name, which several groups and versions may share.
     by_plural: HashMap<String, Vec<usize>>,
-    /// The position of the kind under whose name objects are stored, by the beginning of their keys.
+    /// The position of each stored kind, by its key prefix.
     by_root: HashMap<Vec<u8>, usize>,
 }
 
@@ -142,7 +142,7 @@ impl Kinds {
         self.kinds.push(kind);
     }
 
-    /// These kinds and custom ones after them.
+    /// These kinds followed by the custom ones.
     #[must_use]
     pub fn with_custom(&self, custom: impl IntoIterator<Item = Arc<Kind>>) -> Kinds {
         let mut all = self.clone();
@@ -181,13 +181,13 @@ impl Kinds {
         kinds
     }
 
-    /// The kind behind a request path.
+    /// The kind that a request path names.
     pub fn by_plural(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Kind>> {
         let mut named = self.by_plural.get(plural)?.iter().map(|position| &self.kinds[*position]);
         named.find(|kind| kind.group == group && kind.version == version)
     }
 
-    /// The kind under whose name the object of a store key is, and the rest of the key: `namespace/name` or `name`.
+    /// The stored kind of a store key, and the rest of the key: `namespace/name` or `name`.
     pub fn of_key<'k>(&self, key: &'k [u8]) -> Option<(&Arc<Kind>, &'k [u8])> {
         let slashes = key.iter().enumerate().filter(|(_, byte)| **byte == b'/');
         let end = slashes.map(|(at, _)| at + 1).nth(ROOT_SLASHES - 1)?;
@@ -200,13 +200,13 @@ impl Kinds {
         self.kinds.iter().find(|known| known.kind == kind && known.api_version() == api_version)
     }
 
-    /// The kind of a group, whatever the version: the preferred one.
+    /// The preferred version of a group's kind.
     pub fn by_group_kind(&self, group: &str, kind: &str) -> Option<&Arc<Kind>> {
         self.kinds.iter().find(|known| known.kind == kind && known.group == group)
     }
 
-    /// What a person may type: plural, singular, short name or kind, in any case, with or without a group
-    /// (`deployments.apps`). Core kinds win over others of the same name.
+    /// Finds a kind by a name that a user may type: plural, singular, short name or kind, in any case, with or without
+    /// a group (`deployments.apps`). Core kinds take precedence over others of the same name.
     pub fn by_typed_name(&self, typed: &str) -> Option<&Arc<Kind>> {
         let typed = typed.to_lowercase();
         self.find_named(&typed, None).or_else(|| {

@@ -1,10 +1,10 @@
-//! What a kind is: its names, rules and columns, declared once, and the erased form generic code works with.
+//! The definition of a kind (names, rules and columns), and the type-erased form that generic code uses.
 //!
-//! A built-in kind is an upstream type that implements [`Resource`], in one file of this crate. Generic code (the
-//! API's verbs, controllers' caches, the command line) sees a [`Kind`] and a `Box<dyn` [`Object`]`>` and asks
-//! them everything, so that a new kind touches nothing but its file and one line of [`crate::registry`].
+//! A built-in kind is an upstream type that implements [`Resource`], in one file of this crate. Generic code (the API's
+//! verbs, controllers' caches, the command line) uses only a [`Kind`] and a `Box<dyn` [`Object`]`>`, so a new kind
+//! needs nothing but its file and one line of [`crate::registry`].
 //!
-//! The way of a write: [`Kind::decode`] → [`write::begin_create`] and [`Object::prepare_create`], or
+//! The steps of a write: [`Kind::decode`] → [`write::begin_create`] and [`Object::prepare_create`], or
 //! [`write::prepare_update`] → admission → [`write::validate_create`] or [`write::validate_update`] →
 //! [`Object::to_stored`] → the store.
 
@@ -51,7 +51,7 @@ pub enum Target {
     Binding,
     /// `/finalize`: `spec.finalizers` of a namespace.
     Finalize,
-    /// `/ephemeralcontainers`: containers that join a pod that runs.
+    /// `/ephemeralcontainers`: containers that are added to a running pod.
     EphemeralContainers,
     /// `/approval`: the decision about a certificate signing request.
     Approval,
@@ -75,35 +75,36 @@ pub trait Resource:
     + Sync
     + 'static
 {
-    /// Names and abilities; called once, when the registry is made.
+    /// Names and capabilities; called once, when the registry is built.
     fn declaration() -> Declaration;
 
-    /// Field selector labels besides `metadata.name` and `metadata.namespace`; [`Resource::field`] knows each.
+    /// Field selector labels besides `metadata.name` and `metadata.namespace`. [`Resource::field`] must handle each.
     const SELECTABLE: &'static [&'static str] = &[];
 
-    /// Fills what upstream fills when absent. Idempotent; what it fills is stored and returned.
+    /// Sets upstream's defaults. Must be idempotent; the defaults are stored and returned.
     fn set_defaults(&mut self) {}
 
-    /// Before a create: drops or sets what a client may not (status, …).
+    /// Before a create: drops or sets the fields that a client may not set (status, …).
     fn prepare_create(&mut self) {}
 
-    /// Before an update through `target`: takes from `old` what this request may not change.
+    /// Before an update through `target`: restores from `old` the fields that this request may not change.
     fn prepare_update(&mut self, _old: &Self, _target: Target) {}
 
-    /// The seconds of grace a DELETE gives, from what the request asks for; kinds with `graceful_delete` only.
+    /// The grace period of a DELETE in seconds, given the requested one. Only for kinds with `graceful_delete`.
     fn deletion_grace(&self, _requested: Option<i64>) -> i64 {
         0
     }
 
-    /// When a deletion begins that something holds: says so in the object itself, beside `deletionTimestamp`.
+    /// Called when a deletion begins that cannot complete at once, to record it in fields other than
+    /// `deletionTimestamp`.
     fn begin_deletion(&mut self) {}
 
-    /// Whether something besides `metadata.finalizers` holds an object whose deletion has begun.
+    /// Whether something other than `metadata.finalizers` blocks the object's deletion.
     fn holds_deletion(&self) -> bool {
         false
     }
 
-    /// Whether `metadata.generation` moves with this change. Only asked of kinds that have a generation.
+    /// Whether this change increments `metadata.generation`. Only called for kinds that have a generation.
     fn generation_moves(&self, _old: &Self) -> bool {
         false
     }
@@ -111,10 +112,11 @@ pub trait Resource:
     /// Checks everything but metadata, for a create and for an update of [`Target::Main`].
     fn validate(&self, _errors: &mut FieldErrors) {}
 
-    /// Checks the step from `old`; runs after [`Resource::validate`] for [`Target::Main`], alone for the others.
+    /// Checks the change from `old`. Runs after [`Resource::validate`] for [`Target::Main`], and alone for other
+    /// targets.
     fn validate_update(&self, _old: &Self, _target: Target, _errors: &mut FieldErrors) {}
 
-    /// All that is checked of an update. What stands as it was need not be checked again.
+    /// The complete validation of an update. Unchanged fields need not be checked again.
     fn validate_change(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
         if target == Target::Main {
             self.validate(errors);
@@ -122,17 +124,18 @@ pub trait Resource:
         self.validate_update(old, target, errors);
     }
 
-    /// Texts for the client about deprecated, risky or ineffective fields.
+    /// Warnings for the client about deprecated, risky or ineffective fields.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Columns of the server-made table, in order. The default is name and age.
+    /// Columns of the server-side table, in order. The default is name and age.
     fn columns() -> Vec<Column> {
         vec![Column::NAME, Column::AGE]
     }
 
-    /// What cells, row conditions and [`Resource::field`] are made of: all that is read for a table or a field selector.
+    /// The fields that cells, row conditions and [`Resource::field`] need. Only these are decoded for a table or a
+    /// field selector.
     const ROW: Part = Part::WHOLE;
 
     /// One cell per column.
@@ -146,8 +149,8 @@ pub trait Resource:
         Vec::new()
     }
 
-    /// The value of a label of [`Resource::SELECTABLE`]; empty when the object has none. A label that is the path of a string has
-    /// that string as its value: selectors look it up in the stored text.
+    /// The value of a label of [`Resource::SELECTABLE`]; empty when the object has none. A label that is the path of a
+    /// string field must return that string, because selectors look it up in the stored text.
     fn field(&self, _label: &str) -> Cow<'_, str> {
         Cow::Borrowed("")
     }
@@ -167,7 +170,7 @@ pub trait Resource:
 pub trait Object: Any + fmt::Debug + Send + Sync {
     /// The object's metadata.
     fn meta(&self) -> &ObjectMeta;
-    /// The object's metadata, to change it.
+    /// Mutable access to the object's metadata.
     fn meta_mut(&mut self) -> &mut ObjectMeta;
     /// See [`Resource::set_defaults`].
     fn set_defaults(&mut self);
@@ -199,8 +202,8 @@ pub trait Object: Any + fmt::Debug + Send + Sync {
     fn scale(&self) -> Option<Scale>;
     /// See [`Resource::set_replicas`].
     fn set_replicas(&mut self, replicas: i32);
-    /// The bytes the store keeps: JSON without `kind`, `apiVersion` and `metadata.resourceVersion`, beginning
-    /// with [`STORED_PREFIX`]. Equal objects have equal bytes.
+    /// The stored form: JSON without `kind`, `apiVersion` and `metadata.resourceVersion`, beginning with
+    /// [`STORED_PREFIX`]. Equal objects have equal bytes.
     fn to_stored(&self) -> Vec<u8>;
     /// A copy.
     fn boxed_clone(&self) -> Box<dyn Object>;
@@ -218,12 +221,12 @@ impl dyn Object {
         (self as &dyn Any).downcast_ref::<Typed<T>>().map(|typed| &typed.0)
     }
 
-    /// The upstream type, to change it.
+    /// Mutable access to the upstream type.
     pub fn get_mut<T: Resource>(&mut self) -> Option<&mut T> {
         (self as &mut dyn Any).downcast_mut::<Typed<T>>().map(|typed| &mut typed.0)
     }
 
-    /// Takes the upstream type out, if the object is of that built-in kind.
+    /// Unwraps the upstream type, if the object is of that built-in kind.
     pub fn take<T: Resource>(self: Box<Self>) -> Option<T> {
         (self as Box<dyn Any>).downcast::<Typed<T>>().ok().map(|typed| typed.0)
     }

@@ -1,6 +1,6 @@
-//! Questions about who somebody is and what they may do: kinds that are answered at once and never stored.
+//! Authentication and authorization reviews: kinds that are processed immediately and never stored.
 //!
-//! Their types are upstream's; what they answer is the API server's business.
+//! Their types are upstream's; the API server computes the responses.
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, TokenReview};
@@ -23,7 +23,7 @@ pub(crate) fn kinds() -> [Kind; 6] {
     ]
 }
 
-/// A kind whose objects are taken and not kept.
+/// A kind whose objects are accepted but not stored.
 pub(crate) fn kind<T>(question: Question) -> Kind
 where
     T: Resource,

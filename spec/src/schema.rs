@@ -1,9 +1,9 @@
-//! The table of facts about every field of every type: the one description that strict validation, protobuf and
-//! YAML decoding, strategic merge, server-side apply and OpenAPI all read.
+//! The schema table: the single description of every field of every type, used by strict validation, protobuf and YAML
+//! decoding, strategic merge, server-side apply and OpenAPI.
 //!
-//! The built-in types come from `schema/table.txt`, which `tests/schema_table` makes from the k8s-pb and k8s-openapi
-//! crates; it is read once, when first asked for. A [`Schema`] may also be built from other messages, such as those
-//! of a CustomResourceDefinition: nothing here knows which it is.
+//! The built-in types come from `schema/table.txt`, which `tests/schema_table` generates from the k8s-pb and
+//! k8s-openapi crates; it is parsed once, on first use. A [`Schema`] may also be built from other messages, such as
+//! those of a CustomResourceDefinition, and is treated the same way.
 
 mod names;
 mod table;
@@ -37,7 +37,7 @@ pub struct Schema {
     kinds: Vec<(GroupVersionKind, MessageId)>,
 }
 
-/// The API group, its version, and the kind, as `apiVersion` and `kind` say them.
+/// The API group, version and kind, as in `apiVersion` and `kind`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupVersionKind {
     /// `""` for core.
@@ -48,7 +48,7 @@ pub struct GroupVersionKind {
     pub kind: Box<str>,
 }
 
-/// Which message of its [`Schema`].
+/// Identifies a message in its [`Schema`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageId(u32);
 
@@ -66,7 +66,7 @@ pub struct Message {
     wire: Vec<(u32, Wire)>,
 }
 
-/// What the JSON of a message looks like.
+/// The JSON representation of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// An object of the fields.
@@ -75,7 +75,7 @@ pub enum Form {
     Union,
 }
 
-/// What a tag of a message stands for.
+/// The meaning of a protobuf tag in a message.
 #[derive(Clone, Copy, Debug)]
 pub enum Wire {
     /// The field of this position in [`Message::fields`].
@@ -89,23 +89,23 @@ pub enum Wire {
 pub struct Field {
     /// As in JSON.
     pub name: Box<str>,
-    /// What its value is.
+    /// The type of its value.
     pub kind: Type,
-    /// Must be there.
+    /// The field is required.
     pub required: bool,
-    /// A zero or empty value is not the same as none: upstream has a pointer here.
+    /// A zero or empty value differs from an absent one: upstream has a pointer here.
     pub pointer: bool,
-    /// Upstream writes the field even when its value is zero or empty; that is what none means.
+    /// Upstream writes the field even when it is zero or empty, so absent means zero.
     pub always: bool,
-    /// How server-side apply merges the list, or those that are the values of the map. `None`: nothing was said, which means atomic.
+    /// How server-side apply merges the list, or the lists that are the map's values. `None` means atomic.
     pub list: Option<ListType>,
     /// How server-side apply merges the map or object, where it differs from the default, field by field.
     pub map: Option<MapType>,
     /// How strategic merge patch treats the field.
     pub patch: PatchStrategy,
-    /// The field that tells items of a strategically merged list apart.
+    /// The field that identifies the items of a strategically merged list.
     pub merge_key: Option<Box<str>>,
-    /// The value, as JSON text, that an absent field stands for.
+    /// The default value, as JSON text.
     pub default: Option<Box<str>>,
 }
 
@@ -142,7 +142,7 @@ pub enum Type {
     Json,
     /// An object of the schema.
     Message(MessageId),
-    /// Items of one type. As the value of a map it is, on the wire, a message around the items.
+    /// Items of one type. As a map value, it is wrapped in a message on the wire.
     List(Box<Type>),
     /// From strings to values of one type.
     Map(Box<Type>),
@@ -153,9 +153,9 @@ pub enum Type {
 pub enum ListType {
     /// As a whole.
     Atomic,
-    /// Scalars that occur once.
+    /// Unique scalars.
     Set,
-    /// Objects told apart by these fields.
+    /// Objects identified by these fields.
     Map(Vec<Box<str>>),
 }
 
@@ -187,7 +187,7 @@ pub struct MessageRef<'s> {
 }
 
 impl Schema {
-    /// Puts messages together. Each one's [`MessageId`] is its position.
+    /// Builds a schema. Each message's [`MessageId`] is its position.
     pub fn new(messages: Vec<Message>) -> Schema {
         let mut kinds: Vec<(GroupVersionKind, MessageId)> = Vec::new();
         for (position, message) in messages.iter().enumerate() {
@@ -224,7 +224,7 @@ impl MessageId {
 }
 
 impl Message {
-    /// An object type of these fields. `wire` says which tag is which of them.
+    /// An object type with these fields. `wire` maps protobuf tags to them.
     pub fn new(name: impl Into<Box<str>>, fields: Vec<Field>, mut wire: Vec<(u32, Wire)>) -> Message {
         wire.sort_by_key(|(tag, _)| *tag);
         let index = NameIndex::new(&fields);
@@ -240,14 +240,14 @@ impl Message {
         }
     }
 
-    /// The same, which server-side apply owns as a whole.
+    /// Marks the message as atomic for server-side apply.
     #[must_use]
     pub fn atomic(mut self) -> Message {
         self.atomic = true;
         self
     }
 
-    /// The same, where fields that are not listed may be there too.
+    /// Allows fields that are not listed.
     #[must_use]
     pub fn open(mut self) -> Message {
         self.open = true;
@@ -261,12 +261,12 @@ impl<'s> MessageRef<'s> {
         &self.message.name
     }
 
-    /// The kind, if it is one of its own; then `apiVersion` and `kind` are among its fields.
+    /// The kind, if the message is a top-level one; then `apiVersion` and `kind` are among its fields.
     pub fn kind(self) -> Option<&'s GroupVersionKind> {
         self.message.kind.as_ref()
     }
 
-    /// What its JSON looks like.
+    /// Its JSON representation.
     pub fn form(self) -> Form {
         self.message.form
     }
@@ -276,7 +276,7 @@ impl<'s> MessageRef<'s> {
         self.message.atomic
     }
 
-    /// Whether there may be fields that are not listed, of which nothing is known. Only custom kinds have such.
+    /// Whether unlisted fields without a schema are allowed. Only custom kinds have such messages.
     pub fn is_open(self) -> bool {
         self.message.open
     }
@@ -286,7 +286,7 @@ impl<'s> MessageRef<'s> {
         &self.message.fields
     }
 
-    /// The field of this JSON name; names are told apart by case.
+    /// The field with this JSON name, which is case-sensitive.
     pub fn field(self, name: &str) -> Option<&'s Field> {
         self.field_by_bytes(name.as_bytes())
     }
@@ -301,7 +301,7 @@ impl<'s> MessageRef<'s> {
         self.message.index.find(&self.message.fields, name)
     }
 
-    /// What a tag of the wire form stands for.
+    /// The meaning of a protobuf tag.
     pub fn wire(self, tag: u32) -> Option<Wire> {
         let found = self.message.wire.binary_search_by_key(&tag, |(tag, _)| *tag);
         found.ok().map(|position| self.message.wire[position].1)

@@ -1,6 +1,6 @@
-//! Label and field selectors: what a list or a watch is narrowed to, and what a workload owns.
+//! Label and field selectors, which filter lists and watches and determine the pods of a workload.
 //!
-//! Grammar and error texts follow `k8s.io/apimachinery/pkg/labels` and `pkg/fields`.
+//! Grammar and error messages follow `k8s.io/apimachinery/pkg/labels` and `pkg/fields`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,11 +18,11 @@ pub use fields::FieldSelector;
 /// How a requirement compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operator {
-    /// The label is there with one of the values.
+    /// The label exists and has one of the values.
     In,
     /// The label is absent or has none of the values.
     NotIn,
-    /// The label is there.
+    /// The label exists.
     Exists,
     /// The label is absent.
     DoesNotExist,
@@ -39,7 +39,7 @@ pub struct Requirement {
     pub key: String,
     /// How it compares.
     pub operator: Operator,
-    /// With what; sorted.
+    /// The values to compare with, sorted.
     pub values: Vec<String>,
 }
 
@@ -96,7 +96,7 @@ pub struct Selector {
     requirements: Option<Vec<Requirement>>,
 }
 
-/// Why the text of a selector was not understood; goes to the client as it is, with code 400.
+/// A selector's parse error. It is sent to the client unchanged, with code 400.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(String);
@@ -118,7 +118,7 @@ impl Selector {
         Selector { requirements: None }
     }
 
-    /// Understands `a=b,c!=d,e in (f,g),h,!i,j>1`; empty matches everything.
+    /// Parses `a=b,c!=d,e in (f,g),h,!i,j>1`; empty matches everything.
     pub fn parse(text: &str) -> Result<Selector, SelectorError> {
         let requirements = parse::requirements(text).map_err(SelectorError)?;
         Ok(Selector::from_requirements(requirements))
@@ -129,8 +129,8 @@ impl Selector {
         Selector { requirements: Some(requirements) }
     }
 
-    /// The selector of a workload: absent matches nothing, empty everything. An operator that does not exist
-    /// (validation refuses it) matches nothing.
+    /// The selector of a workload: absent matches nothing, empty everything. An unknown operator, which validation
+    /// rejects, matches nothing.
     pub fn of(selector: Option<&LabelSelector>) -> Selector {
         let Some(selector) = selector else { return Selector::nothing() };
         let mut requirements: Vec<Requirement> = selector
@@ -153,7 +153,7 @@ impl Selector {
         Selector::from_requirements(requirements)
     }
 
-    /// The selector of a Service: absent or empty matches nothing, because nobody means every pod by it.
+    /// The selector of a Service: absent or empty matches nothing, because it is never meant to select every pod.
     pub fn of_map(labels: Option<&BTreeMap<String, String>>) -> Selector {
         match labels.filter(|labels| !labels.is_empty()) {
             None => Selector::nothing(),
@@ -166,7 +166,7 @@ impl Selector {
         }
     }
 
-    /// True when the selector narrows nothing.
+    /// True when the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.requirements.as_ref().is_some_and(Vec::is_empty)
     }
@@ -189,14 +189,14 @@ impl Selector {
         }
     }
 
-    /// The labels of which the selector insists on one value, each with it: all selected objects have these.
+    /// The labels for which the selector requires exactly one value, with that value. All selected objects have these.
     pub fn sole_values(&self) -> impl Iterator<Item = (&str, &str)> {
         let insists = |own: &&Requirement| own.operator == Operator::In && own.values.len() == 1;
         self.requirements().iter().filter(insists).map(|own| (own.key.as_str(), own.values[0].as_str()))
     }
 }
 
-/// The form clients parse again: `a=b,c in (d,e)`.
+/// The parseable form: `a=b,c in (d,e)`.
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, requirement) in self.requirements().iter().enumerate() {

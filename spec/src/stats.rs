@@ -1,28 +1,28 @@
-//! What a node's `/stats/summary` tells: what the machine, its pods and their containers use.
+//! A node's `/stats/summary`: the resource usage of the machine, its pods and their containers.
 //!
-//! The kubelet's `stats/v1alpha1`, as far as it is measured here. Nodes write it; members, dashboards and collectors of
-//! metrics read it.
+//! The subset of the kubelet's `stats/v1alpha1` that is measured here. Nodes write it; members, dashboards and metrics
+//! collectors read it.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 
-/// All of it.
+/// The whole response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Summary {
     /// The machine.
     pub node: NodeStats,
-    /// The pods of which something runs.
+    /// The pods that have a running container.
     pub pods: Vec<PodStats>,
 }
 
-/// What a machine uses.
+/// The resource usage of a machine.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStats {
     /// The Node's name.
     pub node_name: String,
-    /// Its processors.
+    /// Its CPU usage.
     pub cpu: CpuStats,
     /// Its memory.
     pub memory: MemoryStats,
@@ -31,27 +31,27 @@ pub struct NodeStats {
     pub fs: Option<FsStats>,
 }
 
-/// What a pod uses.
+/// The resource usage of a pod.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PodStats {
-    /// Which pod.
+    /// The pod's identity.
     pub pod_ref: PodReference,
-    /// When the node took it up.
+    /// When the node first saw the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Time>,
-    /// The containers that run.
+    /// The running containers.
     pub containers: Vec<ContainerStats>,
-    /// Processor time of all of them.
+    /// CPU usage of all containers.
     pub cpu: CpuStats,
-    /// Memory of all of them.
+    /// Memory usage of all containers.
     pub memory: MemoryStats,
     /// Its network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkStats>,
 }
 
-/// Which pod.
+/// Identifies a pod.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PodReference {
     /// Its name.
@@ -62,7 +62,7 @@ pub struct PodReference {
     pub uid: String,
 }
 
-/// What a container uses.
+/// The resource usage of a container.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ContainerStats {
@@ -70,13 +70,13 @@ pub struct ContainerStats {
     pub name: String,
     /// When it was started.
     pub start_time: Time,
-    /// Its processor time.
+    /// Its CPU usage.
     pub cpu: CpuStats,
     /// Its memory.
     pub memory: MemoryStats,
 }
 
-/// Use of processors.
+/// CPU usage.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CpuStats {
@@ -84,31 +84,31 @@ pub struct CpuStats {
     pub time: Time,
     /// Billionths of a core, on average over the window.
     pub usage_nano_cores: u64,
-    /// All that was ever used, in nanoseconds.
+    /// Cumulative CPU time, in nanoseconds.
     pub usage_core_nano_seconds: u64,
-    /// How long the window was that ended at `time`, in milliseconds. Only Isopod's nodes say it.
+    /// Length of the window that ended at `time`, in milliseconds. Only Isopod's nodes report it.
     #[serde(default)]
     pub window_milliseconds: u64,
 }
 
-/// Use of memory, in bytes.
+/// Memory usage, in bytes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemoryStats {
     /// When this was measured.
     pub time: Time,
-    /// What could still be used; only told of a machine.
+    /// Available memory; only reported for a machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub available_bytes: Option<u64>,
-    /// With copies of files that can be dropped at any time.
+    /// Total usage, including reclaimable page cache.
     pub usage_bytes: u64,
-    /// Without them.
+    /// Usage without reclaimable page cache.
     pub working_set_bytes: u64,
-    /// Without all copies of files.
+    /// Usage without any page cache.
     pub rss_bytes: u64,
 }
 
-/// Use of a network, in bytes.
+/// Network usage, in bytes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkStats {
@@ -116,13 +116,13 @@ pub struct NetworkStats {
     pub time: Time,
     /// The interface.
     pub name: String,
-    /// What was received.
+    /// Bytes received.
     pub rx_bytes: u64,
-    /// What was sent.
+    /// Bytes sent.
     pub tx_bytes: u64,
 }
 
-/// Use of a file system.
+/// File system usage.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FsStats {
@@ -130,14 +130,14 @@ pub struct FsStats {
     pub time: Time,
     /// Bytes that can be written.
     pub available_bytes: u64,
-    /// Bytes that there are.
+    /// Total bytes.
     pub capacity_bytes: u64,
-    /// Bytes that are taken.
+    /// Used bytes.
     pub used_bytes: u64,
-    /// Files that can be made.
+    /// Free inodes.
     pub inodes_free: u64,
-    /// Files that there can be.
+    /// Total inodes.
     pub inodes: u64,
-    /// Files that there are.
+    /// Used inodes.
     pub inodes_used: u64,
 }

@@ -10,7 +10,7 @@ use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use crate::field_error::{FieldErrors, quote};
 
-/// Why a request failed, in one word that programs branch on.
+/// The machine-readable reason why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the variants are the wire words; the constructors of Status explain them")]
 pub enum Reason {
@@ -36,7 +36,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The word on the wire; empty for [`Reason::Unknown`].
+    /// The value in the response; empty for [`Reason::Unknown`].
     pub const fn as_str(self) -> &'static str {
         match self {
             Reason::Unknown => "",
@@ -119,21 +119,21 @@ fn write_qualified(f: &mut fmt::Formatter<'_>, what: &str, group: &str) -> fmt::
     }
 }
 
-/// One cause among several, for programs.
+/// One machine-readable cause of a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Cause {
     /// The kind of cause: `FieldValueInvalid`, `NamespaceTerminating`, …
     #[serde(skip_serializing_if = "str::is_empty")]
     pub reason: String,
-    /// For people.
+    /// A human-readable description.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub message: String,
-    /// The field at fault, if it is one.
+    /// The field that caused it, if any.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub field: String,
 }
 
-/// What the status is about.
+/// The object and the causes that a status refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Details {
@@ -152,10 +152,10 @@ pub struct Details {
     /// Causes, in the order found.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Cause>,
-    /// Seconds after which the client may try again; 0 = not said.
+    /// Seconds after which the client may retry; 0 if unspecified.
     #[serde(skip_serializing_if = "is_zero")]
     pub retry_after_seconds: u32,
-    /// `metadata.continue` of an expired list, by which a client may go on inconsistently.
+    /// `metadata.continue` of an expired list, with which a client can continue without a consistent snapshot.
     #[serde(skip)]
     pub continue_token: String,
 }
@@ -171,11 +171,11 @@ fn is_zero(number: &u32) -> bool {
 pub struct Status {
     /// HTTP status code.
     pub code: u16,
-    /// Why, for programs.
+    /// The machine-readable reason.
     pub reason: Reason,
-    /// Why, for people.
+    /// The human-readable description.
     pub message: String,
-    /// What it is about.
+    /// The affected object and the causes.
     pub details: Option<Box<Details>>,
 }
 
@@ -193,12 +193,12 @@ impl Status {
         status
     }
 
-    /// The details, made if there are none yet.
+    /// The details, created if absent.
     pub fn details_mut(&mut self) -> &mut Details {
         self.details.get_or_insert_with(Box::default)
     }
 
-    /// Seconds after which the client may try again; goes to the body and, by the server, to `Retry-After`.
+    /// Seconds after which the client may retry. It is in the body, and the server copies it to `Retry-After`.
     pub fn retry_after_seconds(&self) -> Option<u32> {
         self.details.as_ref().map(|details| details.retry_after_seconds).filter(|seconds| *seconds > 0)
     }
@@ -247,7 +247,7 @@ impl Status {
         Status::about(Reason::AlreadyExists, what, name, message).with_retry_after(1)
     }
 
-    /// 409: the write cannot be made on this object as it is now; `why` is a clause.
+    /// 409: the write conflicts with the object's current state; `why` is a clause.
     pub fn conflict<'a>(what: impl Into<GroupResource<'a>>, name: &str, why: &str) -> Status {
         let what = what.into();
         let message = format!("Operation cannot be fulfilled on {what} {}: {why}", quote(name));
@@ -286,7 +286,7 @@ impl Status {
         Status::about(Reason::Forbidden, what, name, message)
     }
 
-    /// 403: the namespace is being deleted, so nothing new may come into it.
+    /// 403: the namespace is being deleted, so nothing can be created in it.
     pub fn namespace_terminating<'a>(
         what: impl Into<GroupResource<'a>>,
         name: &str,
@@ -298,12 +298,12 @@ impl Status {
         Status::forbidden(what, name, &why).with_cause("NamespaceTerminating", &cause, "metadata.namespace")
     }
 
-    /// 401: the server does not know who asks.
+    /// 401: the caller is not authenticated.
     pub fn unauthorized() -> Status {
         Status::new(Reason::Unauthorized, "Unauthorized".to_owned())
     }
 
-    /// 422: the object breaks rules of its kind.
+    /// 422: the object failed validation.
     pub fn invalid<'a>(kind: impl Into<GroupKind<'a>>, name: &str, errors: &FieldErrors) -> Status {
         let kind = kind.into();
         let message = match errors.is_empty() {
@@ -323,19 +323,19 @@ impl Status {
         status
     }
 
-    /// 400: the request does not make sense.
+    /// 400: the request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Status {
         Status::new(Reason::BadRequest, message.into())
     }
 
-    /// 405: the resource does not know this verb (`update`, `deletecollection`, …).
+    /// 405: the resource does not support this verb (`update`, `deletecollection`, …).
     pub fn method_not_allowed<'a>(what: impl Into<GroupResource<'a>>, verb: &str) -> Status {
         let what = what.into();
         let message = format!("{verb} is not supported on resources of kind {}", quote(&what.to_string()));
         Status::about(Reason::MethodNotAllowed, what, "", message)
     }
 
-    /// 406: none of the media types the client accepts can be given.
+    /// 406: none of the media types that the client accepts is available.
     pub fn not_acceptable(supported: &[&str]) -> Status {
         let supported = supported.join(", ");
         Status::new(
@@ -344,7 +344,7 @@ impl Status {
         )
     }
 
-    /// 415: the body's media type is unknown here.
+    /// 415: the body's media type is not supported.
     pub fn unsupported_media_type(supported: &[&str]) -> Status {
         let message = format!(
             "the body of the request was in an unknown format - accepted media types include: {}",
@@ -359,17 +359,18 @@ impl Status {
         Status::new(Reason::RequestEntityTooLarge, message)
     }
 
-    /// 410: the state asked for is no longer kept; the client must list anew.
+    /// 410: the requested revision has been compacted; the client must list again.
     pub fn expired(message: impl Into<String>) -> Status {
         Status::new(Reason::Expired, message.into())
     }
 
-    /// 410 of a watch from before the kept history.
+    /// 410 for a watch that starts before the retained history.
     pub fn too_old_resource_version(requested: u64, oldest: u64) -> Status {
         Status::expired(format!("too old resource version: {requested} ({oldest})"))
     }
 
-    /// 410 of a page token from before the kept history; `token`, if given, lets the client go on in the present.
+    /// 410 for a continue token from before the retained history. `token`, if given, lets the client continue at the
+    /// current revision.
     pub fn continue_expired(token: Option<String>) -> Status {
         const START: &str = "The provided continue parameter is too old to display a consistent list result. \
             You can start a new list without the continue parameter";
@@ -391,7 +392,7 @@ impl Status {
         Status::new(Reason::TooManyRequests, message.into()).with_retry_after(seconds)
     }
 
-    /// 500: our fault; `cause` tells what happened without secrets.
+    /// 500: an internal error. `cause` must not contain secrets.
     pub fn internal(cause: impl fmt::Display) -> Status {
         let cause = cause.to_string();
         Status::new(Reason::InternalError, format!("Internal error occurred: {cause}"))
@@ -407,22 +408,23 @@ impl Status {
         Status::about(Reason::ServerTimeout, what, operation, message).with_retry_after(seconds)
     }
 
-    /// 503: not now; try again in a second.
+    /// 503: temporarily unavailable; retry in a second.
     pub fn unavailable(message: impl Into<String>) -> Status {
         Status::new(Reason::ServiceUnavailable, message.into()).with_retry_after(1)
     }
 
-    /// 503 for a write that may have happened. It invites no retry: client-go would repeat it without a word.
+    /// 503 for a write that may have happened. It has no retry delay, because client-go would silently repeat the
+    /// write.
     pub fn outcome_unknown(message: impl Into<String>) -> Status {
         Status::new(Reason::ServiceUnavailable, message.into())
     }
 
-    /// 504: the request took longer than it may; try again after `seconds`, unless that is 0.
+    /// 504: the request timed out; retry after `seconds`, unless that is 0.
     pub fn timeout(message: &str, seconds: u32) -> Status {
         Status::new(Reason::Timeout, format!("Timeout: {message}")).with_retry_after(seconds)
     }
 
-    /// 504: the resourceVersion asked for is in the future.
+    /// 504: the requested resourceVersion is in the future.
     pub fn too_large_resource_version(requested: u64, current: u64) -> Status {
         let message = format!("Too large resource version: {requested}, current: {current}");
         Status::timeout(&message, 1).with_cause("ResourceVersionTooLarge", "Too large resource version", "")

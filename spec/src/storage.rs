@@ -7,5 +7,5 @@ pub mod storage_class;
 pub mod volume_attachment;
 pub mod volume_attributes_class;
 
-/// What clients are told who write what only a CSI driver would read.
+/// The warning for clients that write objects which only a CSI driver would read.
 const INERT: &str = "CSI drivers have no effect yet: this is stored only";

@@ -1,4 +1,4 @@
-//! Columns and cells of server-made tables, and the human durations in them.
+//! Columns and cells of server-side tables, and the human-readable durations in them.
 //!
 //! Shapes follow `meta.k8s.io/v1` Table; durations follow `k8s.io/apimachinery/pkg/util/duration`.
 
@@ -16,15 +16,15 @@ pub enum ColumnType {
     String,
     /// Whole number.
     Integer,
-    /// Truth value.
+    /// Boolean.
     Boolean,
-    /// Fraction (custom resources only).
+    /// Floating point number (custom resources only).
     Number,
     /// Point in time, shown as age (custom resources only).
     Date,
 }
 
-/// A column's definition, in the shape a Table carries it.
+/// A column's definition, as serialized in a Table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Column {
     /// The heading (clients upper-case it).
@@ -34,7 +34,7 @@ pub struct Column {
     pub cell_type: ColumnType,
     /// `name` for the column that names the object, else empty.
     pub format: Cow<'static, str>,
-    /// One sentence for people.
+    /// A one-sentence description.
     pub description: Cow<'static, str>,
     /// 0 is always shown, 1 only in wide output.
     pub priority: i32,
@@ -79,7 +79,7 @@ impl Column {
     /// Time since creation.
     pub const AGE: Column = Column::text("Age", "Time since the object was created.");
 
-    /// The second of two columns, where upstream has nothing to say of a kind.
+    /// The second of the two columns of kinds for which upstream defines no table.
     pub const CREATED_AT: Column = Column::text("Created At", "When the object was created.");
 }
 
@@ -90,9 +90,9 @@ pub enum Cell {
     Text(String),
     /// A whole number.
     Integer(i64),
-    /// A fraction (custom resources only).
+    /// A floating point number (custom resources only).
     Number(f64),
-    /// A truth value.
+    /// A boolean.
     Boolean(bool),
     /// No value (custom resources without the column's field).
     Null,
@@ -146,7 +146,7 @@ impl From<usize> for Cell {
     }
 }
 
-/// What a row says about its object beyond the cells; clients hide or grey rows by it.
+/// A condition of a row's object, by which clients hide or grey the row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RowCondition {
     /// `Completed` is the only one in use.
@@ -154,13 +154,13 @@ pub struct RowCondition {
     pub kind: &'static str,
     /// `True`.
     pub status: &'static str,
-    /// Why.
+    /// The machine-readable reason.
     pub reason: &'static str,
-    /// For people.
+    /// The human-readable description.
     pub message: &'static str,
 }
 
-/// The first items with commas between them, and how many more there are.
+/// Joins the first `shown` items with commas, followed by the count of the rest.
 pub(crate) fn first_and_more(items: &[&str], shown: usize) -> String {
     match items.len() {
         count if count > shown => format!("{} + {} more...", items[..shown].join(","), count - shown),
@@ -179,9 +179,9 @@ pub fn name_and_creation(meta: &ObjectMeta) -> Vec<Cell> {
     vec![Cell::from(meta.name.as_deref()), Cell::from(created.as_deref())]
 }
 
-/// A duration as people read it in tables: two units at most, the second only while it matters.
+/// A human-readable duration for tables: at most two units, the second only where it is significant.
 pub fn human_duration(seconds: i64) -> String {
-    // The clocks of two machines may differ a little; more than that is not a duration.
+    // A small clock skew between machines is tolerated; a more negative duration is invalid.
     if seconds < -1 {
         return "<invalid>".to_owned();
     }

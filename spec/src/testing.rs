@@ -1,4 +1,4 @@
-//! What the tests of the kinds share: manifests in YAML through the same steps as a request's body.
+//! Shared test helpers: run YAML manifests through the same steps as a request body.
 
 pub(crate) mod protobuf;
 
@@ -11,7 +11,7 @@ use crate::resource::write::{self, NewObject};
 use crate::resource::{Kind, Object, Resource, Target};
 use crate::status::Status;
 
-/// The moment all tests happen at: 2026-01-01T00:00:00Z.
+/// The fixed time of all tests: 2026-01-01T00:00:00Z.
 pub(crate) fn now() -> Timestamp {
     Timestamp::from_second(1_767_225_600).unwrap()
 }
@@ -22,12 +22,12 @@ pub(crate) fn body(yaml: &str) -> Vec<u8> {
     serde_json::to_vec(&tree).unwrap()
 }
 
-/// A manifest as a decoded object, with nothing filled in.
+/// A manifest as a decoded object, without defaults.
 pub(crate) fn decoded<T: Resource>(yaml: &str) -> Box<dyn Object> {
     kind_of::<T>().decode(&body(yaml)).unwrap()
 }
 
-/// A manifest as a new object, as the server hands it to admission.
+/// A manifest as a new object, as the server passes it to admission.
 pub(crate) fn prepared(kind: &Kind, yaml: &str) -> Result<Box<dyn Object>, Status> {
     let mut object = kind.decode(&body(yaml))?;
     let namespace = if kind.namespaced() { "default" } else { "" };
@@ -37,7 +37,7 @@ pub(crate) fn prepared(kind: &Kind, yaml: &str) -> Result<Box<dyn Object>, Statu
     Ok(object)
 }
 
-/// What a client gets that creates this.
+/// The result of creating this manifest.
 pub(crate) fn create<T: Resource>(yaml: &str) -> Result<Box<dyn Object>, Status> {
     create_of(kind_of::<T>(), yaml)
 }
@@ -50,7 +50,7 @@ pub(crate) fn create_of(kind: &Kind, yaml: &str) -> Result<Box<dyn Object>, Stat
     Ok(object)
 }
 
-/// What a client gets that writes `new` over what was created from `old`.
+/// The result of writing `new` over the object created from `old`.
 pub(crate) fn update<T: Resource>(old: &str, new: &str, target: Target) -> Result<Box<dyn Object>, Status> {
     let kind = kind_of::<T>();
     let old = create::<T>(old).unwrap();
@@ -70,7 +70,7 @@ pub(crate) fn stored(object: &dyn Object) -> String {
     serde_saphyr::to_string(&tree).unwrap()
 }
 
-/// What is stored of a created manifest.
+/// Checks the stored form of a created manifest.
 pub(crate) fn check_stored<T: Resource>(yaml: &str, expected: Expect) {
     match create::<T>(yaml) {
         Ok(object) => expected.assert_eq(&stored(object.as_ref())),
@@ -78,7 +78,7 @@ pub(crate) fn check_stored<T: Resource>(yaml: &str, expected: Expect) {
     }
 }
 
-/// Everything that is wrong with a manifest, one error to a line.
+/// Checks a manifest's validation errors, one per line.
 pub(crate) fn check_invalid<T: Resource>(yaml: &str, expected: Expect) {
     let kind = kind_of::<T>();
     let object = prepared(kind, yaml).unwrap();
@@ -89,7 +89,7 @@ pub(crate) fn check_invalid<T: Resource>(yaml: &str, expected: Expect) {
     expected.assert_eq(&lines.join("\n"));
 }
 
-/// The message a client gets that writes `new` over `old`, or what is stored then.
+/// Checks the error message or the stored result of writing `new` over `old`.
 pub(crate) fn check_update<T: Resource>(old: &str, new: &str, target: Target, expected: Expect) {
     match update::<T>(old, new, target) {
         Ok(object) => expected.assert_eq(&stored(object.as_ref())),
@@ -97,7 +97,7 @@ pub(crate) fn check_update<T: Resource>(old: &str, new: &str, target: Target, ex
     }
 }
 
-/// A row: heading and cell to each column.
+/// Checks a table row: the heading and the cell of each column.
 pub(crate) fn check_row<T: Resource>(object: &dyn Object, expected: Expect) {
     let cells = object.cells(now());
     let columns = kind_of::<T>().columns();

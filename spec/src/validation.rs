@@ -1,4 +1,4 @@
-//! Checks that many kinds share: ranges, known words, addresses, ports.
+//! Checks that many kinds share: ranges, enum values, addresses, ports.
 //!
 //! Wording follows `k8s.io/apimachinery/pkg/util/validation`.
 
@@ -13,14 +13,14 @@ use crate::meta;
 /// Transport protocols a port can have.
 pub(crate) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
-/// Says so when a number is below zero.
+/// Reports a negative number.
 pub(crate) fn nonnegative(path: &Path<'_>, value: Option<i64>, errors: &mut FieldErrors) {
     if let Some(value) = value.filter(|value| *value < 0) {
         errors.invalid(path, value, "must be greater than or equal to 0");
     }
 }
 
-/// Says so when a number is outside `min..=max`.
+/// Reports a number outside `min..=max`.
 pub(crate) fn within(path: &Path<'_>, value: i64, min: i64, max: i64, errors: &mut FieldErrors) {
     if !(min..=max).contains(&value) {
         errors.invalid(path, value, &format!("must be between {min} and {max}, inclusive"));
@@ -44,7 +44,7 @@ pub(crate) fn port_or_name(path: &Path<'_>, port_or_name: &IntOrString, errors: 
     }
 }
 
-/// A word that must be there and be one of `known`.
+/// A required value that must be one of `known`.
 pub(crate) fn required_word(
     path: &Path<'_>,
     value: Option<&String>,
@@ -57,7 +57,7 @@ pub(crate) fn required_word(
     }
 }
 
-/// A word that, if there, must be one of `known`.
+/// An optional value that must be one of `known`.
 pub(crate) fn optional_word(
     path: &Path<'_>,
     value: Option<&String>,
@@ -76,8 +76,8 @@ pub(crate) fn ip_address(path: &Path<'_>, value: &str, errors: &mut FieldErrors)
     }
 }
 
-/// An address that a Service may lead to, if it is one at all: not the link, where clouds tell their secrets. Other than upstream,
-/// loopback is allowed, where pods have their addresses.
+/// An endpoint's address must not be unspecified or link-local, where cloud metadata services expose credentials.
+/// Unlike upstream, loopback is allowed, because pods use it. A value that is not an IP address is skipped.
 pub(crate) fn endpoint_address(path: &Path<'_>, value: &str, errors: &mut FieldErrors) {
     let Ok(address) = value.parse::<IpAddr>().map(|address| address.to_canonical()) else { return };
     let is_of_link = match address {
@@ -100,7 +100,7 @@ pub(crate) fn cidr(path: &Path<'_>, value: &str, errors: &mut FieldErrors) {
     }
 }
 
-/// Text by one of the syntaxes of [`crate::meta`].
+/// Checks a string against one of the syntaxes of [`crate::meta`].
 pub(crate) fn syntax(
     path: &Path<'_>,
     value: &str,
@@ -112,7 +112,7 @@ pub(crate) fn syntax(
     }
 }
 
-/// The same for a text that must be there.
+/// The same for a required string.
 pub(crate) fn required_syntax(
     path: &Path<'_>,
     value: &str,
@@ -125,7 +125,7 @@ pub(crate) fn required_syntax(
     }
 }
 
-/// The same for one that may be absent or empty.
+/// The same for a string that may be absent or empty.
 pub(crate) fn optional_syntax(
     path: &Path<'_>,
     value: Option<&String>,
@@ -177,12 +177,12 @@ pub(crate) fn webhook_url(path: &Path<'_>, url: &str, errors: &mut FieldErrors) 
     errors.invalid(path, url, &format!("{detail}; desired format: https://host[/path]"));
 }
 
-/// Names of which a list may have each once.
+/// Detects duplicate names in a list.
 #[derive(Default)]
 pub(crate) struct Unique<'a>(HashSet<&'a str>);
 
 impl<'a> Unique<'a> {
-    /// Says so when the name has been seen before.
+    /// Reports the name if it has been seen before.
     pub(crate) fn note(&mut self, path: &Path<'_>, name: &'a str, errors: &mut FieldErrors) {
         if !name.is_empty() && !self.0.insert(name) {
             errors.duplicate(path, name);
@@ -190,7 +190,7 @@ impl<'a> Unique<'a> {
     }
 }
 
-/// Says so when a percentage is more than all.
+/// Reports a percentage above 100.
 pub(crate) fn at_most_all(path: &Path<'_>, value: &IntOrString, errors: &mut FieldErrors) {
     if let IntOrString::String(text) = value
         && percent(text).is_some_and(|percent| percent > 100)
@@ -199,7 +199,7 @@ pub(crate) fn at_most_all(path: &Path<'_>, value: &IntOrString, errors: &mut Fie
     }
 }
 
-/// A number that is no less than zero, or a percentage.
+/// A non-negative number, or a percentage.
 pub(crate) fn nonnegative_or_percent(path: &Path<'_>, value: &IntOrString, errors: &mut FieldErrors) {
     match value {
         IntOrString::Int(number) => nonnegative(path, Some((*number).into()), errors),
@@ -226,7 +226,7 @@ pub(crate) fn count_or_percent(value: &IntOrString) -> i64 {
     }
 }
 
-/// The value of a field that is a number or a text, as it is shown.
+/// An int-or-string value as shown in an error.
 pub(crate) fn shown_port(value: &IntOrString) -> Shown {
     match value {
         IntOrString::Int(number) => Shown::from(*number),

@@ -29,7 +29,7 @@ pub(super) fn rule(
     validation::optional_word(&path.child("scope"), scope, &["*", "Cluster", "Namespaced"], errors);
 }
 
-/// `selectors` are those for namespaces and for objects.
+/// `selectors` are the namespace selector and the object selector.
 pub(super) fn selection(
     match_policy: Option<&String>,
     selectors: [&Option<LabelSelector>; 2],

@@ -26,7 +26,7 @@ pub(super) fn declare(declaration: Declaration) -> Declaration {
     }
 }
 
-/// Fills in what requests are matched.
+/// Sets the defaults of the request matching criteria.
 pub(super) fn default_match(resources: &mut MatchResources) {
     defaults::text(&mut resources.match_policy, "Equivalent");
     resources.namespace_selector.get_or_insert_default();

@@ -1,4 +1,4 @@
-//! ValidatingWebhookConfiguration and MutatingWebhookConfiguration: who is asked about writes.
+//! ValidatingWebhookConfiguration and MutatingWebhookConfiguration: the webhooks that are called on writes.
 //!
 //! Rules: `pkg/apis/admissionregistration/v1/defaults.go`, `pkg/apis/admissionregistration/validation`; columns:
 //! `pkg/printers/internalversion`.
@@ -34,7 +34,7 @@ fn columns() -> Vec<Column> {
     vec![Column::NAME, Column::integer("Webhooks", "Number of webhooks."), Column::AGE]
 }
 
-/// What both kinds of webhook are checked for.
+/// The fields that are validated for both kinds of webhook.
 struct Webhook<'a> {
     name: &'a str,
     client: &'a WebhookClientConfig,
@@ -43,7 +43,7 @@ struct Webhook<'a> {
     failure_policy: Option<&'a String>,
     timeout: Option<i32>,
     match_policy: Option<&'a String>,
-    /// For namespaces and for objects.
+    /// The namespace selector and the object selector.
     selectors: [&'a Option<LabelSelector>; 2],
     reinvocation: Option<&'a String>,
     rules: &'a [RuleWithOperations],
@@ -108,7 +108,7 @@ fn validate_client(client: &WebhookClientConfig, path: &Path<'_>, errors: &mut F
     }
 }
 
-/// Which requests it is asked about.
+/// Validates the fields that select which requests the webhook is called for.
 fn validate_matching(webhook: &Webhook<'_>, path: &Path<'_>, errors: &mut FieldErrors) {
     matching::selection(webhook.match_policy, webhook.selectors, path, errors);
     for (index, rule) in webhook.rules.iter().enumerate() {
@@ -130,7 +130,7 @@ fn default_client(client: &mut WebhookClientConfig) {
     }
 }
 
-/// Both kinds have the same fields, but for one, in types of their own.
+/// The two kinds have separate types with the same fields, except for `reinvocationPolicy`.
 macro_rules! webhook_configuration {
     ($kind:ident, $singular:literal $(, $reinvocation:ident)?) => {
         impl Resource for $kind {

@@ -1,9 +1,9 @@
 //! Rules in the Common Expression Language: `x-kubernetes-validations`.
 //!
-//! The `cel` crate parses and evaluates; it knows neither types nor costs. When a definition is written, [`validate`] holds
-//! its rules against its schema: their types ([`checker`]) and what they may cost ([`cost`]). When an object is
-//! written, [`evaluate`] runs them, and [`meter`] stops one that takes too much after all. Follows
-//! `pkg/apiserver/schema/cel` upstream.
+//! The `cel` crate parses and evaluates, but has no type checking or cost accounting. When a definition is written,
+//! [`validate`] checks its rules against its schema: their types ([`checker`]) and their estimated cost ([`cost`]).
+//! When an object is written, [`evaluate`] runs them, and [`meter`] aborts a rule that exceeds the runtime budget.
+//! Follows `pkg/apiserver/schema/cel` upstream.
 
 pub mod admission;
 mod checker;
@@ -30,21 +30,21 @@ use super::pattern::Patterns;
 use super::structural;
 use crate::field_error::{FieldErrors, Path};
 
-/// The field of a schema that has its rules.
+/// The schema field that holds the rules.
 const RULES: &str = "x-kubernetes-validations";
 
-/// A rule that is ready to be evaluated.
+/// A compiled rule.
 #[derive(Debug)]
 pub(super) struct Rule {
     declared: ValidationRule,
-    /// Its place among the declared ones.
+    /// Index among the declared rules.
     index: usize,
     condition: Program,
     message: Option<Program>,
     reason: Reason,
 }
 
-/// What a broken rule says is wrong.
+/// The error type that a failed rule reports.
 #[derive(Clone, Copy, Debug)]
 enum Reason {
     Invalid,
@@ -61,19 +61,19 @@ const REASONS: [(&str, Reason); 4] = [
 ];
 
 impl Rule {
-    /// It compares with what was, so that there is nothing to check when an object is new.
+    /// Whether the rule refers to `oldSelf`, and so does not apply to new objects.
     fn is_transition(&self) -> bool {
         self.condition.reads_old
     }
 
-    /// It wants to be asked of new objects all the same, with an `oldSelf` that may be empty.
+    /// Whether a transition rule also runs on new objects, with an optional `oldSelf`.
     fn is_old_optional(&self) -> bool {
         self.declared.optional_old_self == Some(true)
     }
 }
 
-/// Parses the rules of a node. Rules that use functions which are not known here are left out: the definition's author
-/// is warned of them.
+/// Parses the rules of a node. Rules that use unsupported functions are skipped, and the definition's author gets a
+/// warning.
 pub(super) fn parse(
     rules: &[ValidationRule],
     path: &Path<'_>,
@@ -111,7 +111,7 @@ fn parse_one(
     Some(Rule { declared: rule.clone(), index, condition, message, reason })
 }
 
-/// Nothing if the expression uses a function that is not known.
+/// Returns `None` if the expression uses an unsupported function.
 fn compile(text: &str, patterns: &mut Patterns) -> Result<Option<Program>, String> {
     let expression = syntax::parse(text)?;
     match syntax::unknown_function(&expression) {
@@ -120,7 +120,7 @@ fn compile(text: &str, patterns: &mut Patterns) -> Result<Option<Program>, Strin
     }
 }
 
-/// The rules of a schema that are not evaluated, each with the function that is not known.
+/// The rules of a schema that are not evaluated, each with the unsupported function that it uses.
 pub(super) fn not_evaluated(schema: &JSONSchemaProps) -> Vec<(String, String)> {
     let own = schema.x_kubernetes_validations.iter().flatten().filter_map(|rule| {
         let function = syntax::unknown_function(&syntax::parse(&rule.rule).ok()?)?.to_owned();

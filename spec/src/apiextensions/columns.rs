@@ -10,11 +10,11 @@ use serde_json::Value;
 use super::path::Path;
 use crate::table::{Cell, Column, ColumnType, age};
 
-/// A column after that of the name.
+/// A column that follows the name column.
 #[derive(Clone, Debug)]
 pub(super) struct PrinterColumn {
     column: Column,
-    /// Kubernetes takes any text that begins with a dot; one that is not understood leaves its cells empty.
+    /// Kubernetes accepts any string that begins with a dot. A path that cannot be parsed leaves its cells empty.
     path: Option<Path>,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn of(declared: Option<&[CustomResourceColumnDefinition]>) -> Vec<Pri
     vec![PrinterColumn { column, path }]
 }
 
-/// The headings, that of the name first.
+/// The column headings, starting with the name.
 pub(super) fn headings(columns: &[PrinterColumn]) -> Vec<Column> {
     std::iter::once(Column::NAME).chain(columns.iter().map(|own| own.column.clone())).collect()
 }
@@ -75,7 +75,7 @@ impl PrinterColumn {
 }
 
 fn integer(value: &Value) -> Option<i64> {
-    // A fraction is cut off, as upstream does.
+    // The fraction is truncated, as upstream does.
     value.as_i64().or_else(|| value.as_f64().map(|number| number as i64))
 }
 
@@ -87,7 +87,7 @@ fn date(value: &Value, now: Timestamp) -> Cell {
     }
 }
 
-/// Texts as they are, everything else as JSON.
+/// Strings unchanged, everything else as JSON.
 fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

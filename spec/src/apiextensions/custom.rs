@@ -1,4 +1,4 @@
-//! An object of a custom kind, and how its bytes are read.
+//! An object of a custom kind, and its decoding.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -36,14 +36,14 @@ pub(super) struct Version {
     pub(super) selectable: Vec<(String, JsonPath)>,
     pub(super) scale: Option<ScalePaths>,
     pub(super) has_status: bool,
-    /// All objects were written under this very schema, so that what is stored is what is served.
+    /// All objects were written under this exact schema, so they are served as stored.
     pub(super) is_plain: bool,
-    /// The schema as it was declared, for those who ask what the fields are.
+    /// The schema as declared, for the OpenAPI documents.
     pub(super) declared: Vec<u8>,
     pub(super) message: OnceLock<Schema>,
 }
 
-/// Where the scale subresource finds its numbers.
+/// The field paths of the scale subresource.
 pub(super) struct ScalePaths {
     pub(super) replicas: JsonPath,
     pub(super) status_replicas: JsonPath,
@@ -51,7 +51,7 @@ pub(super) struct ScalePaths {
 }
 
 impl ScalePaths {
-    /// What stands at these paths must fit into a Scale, whatever the schema allows. A value that is left as it was may stay.
+    /// The values at these paths must fit into a Scale, whatever the schema allows. An unchanged value is accepted.
     fn check(&self, object: &Custom, old: Option<&Custom>, errors: &mut FieldErrors) {
         let mut check = |path: &JsonPath, fault: fn(&Value) -> Option<&'static str>| {
             if let Some(value) = path.first_in(&object.fields)
@@ -94,7 +94,7 @@ impl Version {
         format!("{}/{}", self.group, self.version)
     }
 
-    /// Reads an object; what the schema does not know is dropped.
+    /// Decodes an object and prunes the fields that are not in the schema.
     fn read(self: &Arc<Self>, json: &[u8]) -> Result<Custom, serde_json::Error> {
         let mut custom = self.split(json)?;
         prune_fields(&mut custom.fields, &self.root, &mut |_| {});
@@ -122,7 +122,7 @@ impl Version {
     }
 }
 
-/// Numbers without a fraction become integers, as in Go, whose clients read no `1.0` into one.
+/// Converts numbers without a fraction to integers, as Go does; Go clients cannot decode `1.0` into an integer.
 pub(super) fn make_whole(value: &mut Value) {
     match value {
         Value::Number(number) if number.is_f64() => {
@@ -143,13 +143,13 @@ static METADATA: LazyLock<MessageRef<'static>> = LazyLock::new(|| {
         .expect("the table has it")
 });
 
-/// The names in it that metadata does not have.
+/// The keys that are not fields of ObjectMeta.
 pub(super) fn unknown_metadata(metadata: &Value) -> impl Iterator<Item = &String> {
     let names = metadata.as_object().into_iter().flat_map(Map::keys);
     names.filter(|name| METADATA.field(name).is_none())
 }
 
-/// Metadata is of a built-in type, and has its one spelling.
+/// Decodes metadata, which is a built-in type, in its canonical form.
 pub(super) fn read_metadata(metadata: &Value) -> Result<ObjectMeta, serde_json::Error> {
     from_json(&canonical(&serde_json::to_vec(metadata)?, *METADATA))
 }
@@ -175,7 +175,7 @@ impl Codec for CustomCodec {
         if self.0.is_plain {
             return None;
         }
-        // Bytes that are no object are served as they are: a client sees more than an error would tell.
+        // Bytes that cannot be decoded are served unchanged, which is more useful to a client than an error.
         self.decode_stored(stored).ok().map(|object| object.to_stored())
     }
 
@@ -208,7 +208,7 @@ impl CustomSchema for Version {
     }
 }
 
-/// No more unknown fields than this are told of, as upstream.
+/// Maximum number of unknown fields to report, as upstream.
 const FINDINGS_MAX: usize = 100;
 
 impl Custom {
@@ -216,7 +216,7 @@ impl Custom {
         (object as &dyn Any).downcast_ref().expect("both objects of an update are of one kind")
     }
 
-    /// The object as a tree, with of its metadata what schemas and rules may look at.
+    /// The object as a JSON tree, with only the metadata that schemas and rules may access.
     fn tree(&self) -> Value {
         let mut tree = self.fields.clone();
         let mut metadata = Map::new();
@@ -230,7 +230,7 @@ impl Custom {
         Value::Object(tree)
     }
 
-    /// The same with all of its metadata, for columns.
+    /// The object as a JSON tree with all of its metadata, for columns.
     fn whole(&self) -> Value {
         let mut tree = self.tree();
         tree["metadata"] = serde_json::to_value(&self.meta).unwrap_or_default();
@@ -249,7 +249,7 @@ impl Custom {
         }
     }
 
-    /// What its author wants: all fields but the status, where that is a part of its own.
+    /// The desired state: all fields, except the status if that is a subresource.
     fn wanted(&self) -> impl Iterator<Item = (&String, &Value)> {
         let has_status = self.version.has_status;
         self.fields.iter().filter(move |(name, _)| !(has_status && *name == "status"))

@@ -19,7 +19,7 @@ use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, name_and_creation};
 
-/// The finalizer that holds a definition until its objects are gone.
+/// The finalizer that blocks deletion of a definition until its objects are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// Conversion without code: only `apiVersion` differs between the versions.
@@ -53,7 +53,7 @@ impl Resource for CustomResourceDefinition {
         if let Some(service) = client.and_then(|client| client.service.as_mut()) {
             service.port.get_or_insert(443);
         }
-        // Upstream leaves out what is false.
+        // Upstream omits the field if it is false.
         spec.preserve_unknown_fields = spec.preserve_unknown_fields.filter(|keeps| *keeps);
     }
 
@@ -100,7 +100,7 @@ impl Resource for CustomResourceDefinition {
     }
 
     fn holds_deletion(&self) -> bool {
-        // Objects of the kind may be there: `begin_deletion` adds the finalizer that waits for them.
+        // Objects of the kind may exist: `begin_deletion` adds the finalizer that waits for them.
         self.metadata.deletion_timestamp.is_none()
     }
 
@@ -148,9 +148,9 @@ impl Resource for CustomResourceDefinition {
     }
 }
 
-/// What [`CustomResourceDefinition`]s are asked in several places.
+/// Shared helper methods of [`CustomResourceDefinition`].
 pub(crate) trait Definition {
-    /// Adds the storage version to those that objects may be stored in.
+    /// Adds the storage version to `status.storedVersions`.
     fn note_storage_version(&mut self);
 }
 
@@ -175,7 +175,7 @@ pub(crate) struct Condition<'a> {
     pub(crate) message: &'a str,
 }
 
-/// Sets a condition; its time moves with its status only.
+/// Sets a condition. Its transition time changes only when its status does.
 pub(crate) fn set_condition(
     conditions: &mut Vec<CustomResourceDefinitionCondition>,
     condition: Condition<'_>,

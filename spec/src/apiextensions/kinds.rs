@@ -15,8 +15,8 @@ use super::{columns, names, structural};
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Kind, NameRule, Origin, Scope, Subresource, VERBS};
 
-/// The kinds of a definition that are served, the one under whose name objects are stored among them. None before its
-/// names are accepted.
+/// The served kinds of a definition, including the one under whose name objects are stored. Empty until its names are
+/// accepted.
 pub fn kinds(definition: &CustomResourceDefinition) -> Vec<Kind> {
     if !names::is_served(definition) || is_built_in(definition) {
         return Vec::new();
@@ -39,7 +39,7 @@ pub fn kinds(definition: &CustomResourceDefinition) -> Vec<Kind> {
     kinds
 }
 
-/// The kind that reads all objects of a definition, served or not; `None` when it can have none.
+/// The kind that decodes all objects of a definition, served or not; `None` if the definition cannot have objects.
 pub fn stored_kind(definition: &CustomResourceDefinition) -> Option<Kind> {
     if is_built_in(definition) {
         return None;
@@ -48,13 +48,13 @@ pub fn stored_kind(definition: &CustomResourceDefinition) -> Option<Kind> {
     Some(kind(definition, storage, &mut Patterns::default()))
 }
 
-/// The storage version of a definition whose other versions a webhook would have to make.
+/// The storage version, if the definition needs a conversion webhook for its other versions.
 pub fn only_version(definition: &CustomResourceDefinition) -> Option<&str> {
     definition.spec.conversion.as_ref().filter(|own| own.strategy == "Webhook")?;
     definition.spec.versions.iter().find(|version| version.storage).map(|version| version.name.as_str())
 }
 
-/// Whether it is named like a built-in resource, whose objects are not its own.
+/// Whether the definition has the name of a built-in resource, whose objects do not belong to it.
 fn is_built_in(definition: &CustomResourceDefinition) -> bool {
     let spec = &definition.spec;
     crate::registry::builtin().iter().any(|kind| kind.group == spec.group && kind.plural == spec.names.plural)
@@ -147,7 +147,7 @@ fn compile(
     let spec = &definition.spec;
     let schema = version.schema.as_ref().and_then(|own| own.open_api_v3_schema.as_ref());
     let none = JSONSchemaProps::default();
-    // The definition was checked when it was written; what would not pass now is served as far as it goes.
+    // The definition was validated when it was written. If it would fail now, it is served on a best-effort basis.
     let root =
         structural::compile(schema.unwrap_or(&none), &Path::new("schema"), patterns, &mut FieldErrors::new());
     let status_default = root.field("status").is_some_and(structural::Node::has_defaults);

@@ -1,5 +1,5 @@
-//! What holds for any schema and any object, however strange: nothing panics, and what was pruned, filled in and
-//! stored stays as it is when that happens again.
+//! Property tests for arbitrary schemas and objects: nothing panics, and pruning, defaulting and storing are
+//! idempotent.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use super::tests::{definition, kind, made};
 use crate::testing::create;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 
-/// Sound schemas of a field, some inside others.
+/// Valid field schemas, some of them nested.
 fn schema() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(json!({"type": "string"})),
@@ -67,10 +67,10 @@ proptest! {
             let mut again = kind.decode_stored(&stored, 1).unwrap();
             again.set_defaults();
             prop_assert_eq!(String::from_utf8(again.to_stored()).unwrap(), String::from_utf8(stored.clone()).unwrap());
-            // What was accepted has nothing that the schema does not know.
+            // An accepted object has no unknown fields.
             let findings = kind.findings(&kind.object_json(&stored, 1)).unwrap().unwrap();
             prop_assert!(findings.is_empty(), "{:?}", findings);
-            // An object that does not change is not refused.
+            // An unchanged object is not rejected.
             let mut errors = crate::field_error::FieldErrors::new();
             again.validate_change(object.as_ref(), crate::resource::Target::Main, &mut errors);
             prop_assert!(errors.is_empty(), "{}", errors.message());
@@ -84,7 +84,7 @@ proptest! {
         for schema in [&schema, &more, &keywords] {
             let yaml = definition(&schema.to_string());
             if serde_json::from_slice::<CustomResourceDefinition>(&crate::testing::body(&yaml)).is_ok() {
-                // Refused or not: it answers.
+                // It may be accepted or rejected, but the call must return.
                 let _ = create::<CustomResourceDefinition>(&yaml);
             }
         }

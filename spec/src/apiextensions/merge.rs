@@ -82,7 +82,7 @@ impl Builder {
 
     fn object(&mut self, node: &Node) -> Type {
         match &node.additional {
-            // Only a field or a message can say that it is atomic.
+            // Only a field or a message can be marked atomic.
             Additional::Of(values) if values.is_atomic => {
                 let position = self.reserve();
                 self.put(position, message("", Vec::new(), true).atomic());
@@ -113,7 +113,7 @@ impl Builder {
         self.copy(built_in.expect("the table has ObjectMeta"))
     }
 
-    /// Takes a built-in message over, with those that it refers to.
+    /// Copies a built-in message and the messages that it refers to.
     fn copy(&mut self, built_in: MessageRef<'static>) -> MessageId {
         if let Some(known) = self.copied.get(built_in.name()) {
             return *known;
@@ -139,7 +139,7 @@ impl Builder {
     }
 }
 
-/// Of a list, or of the lists in a map.
+/// The list type of a list, or of the lists in a map.
 fn list_type(node: &Node) -> Option<ListType> {
     match (&node.kind, &node.list, &node.additional) {
         (Some(Kind::Array), List::Atomic, _) => Some(ListType::Atomic),

@@ -1,6 +1,6 @@
-//! Whether the names of a definition are free, and what its status says about that.
+//! Detects name conflicts between definitions, and reports them in the status.
 //!
-//! Follows `k8s.io/apiextensions-apiserver/pkg/controller/{status,establish}`: names that others have taken are not
+//! Follows `k8s.io/apiextensions-apiserver/pkg/controller/{status,establish}`: names that other definitions use are not
 //! accepted until they are free again; a definition whose names were all accepted once stays established.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
@@ -15,7 +15,7 @@ use super::definition::{Condition, set_condition};
 use crate::field_error::quote;
 use crate::registry::Kinds;
 
-/// A definition without its schemas, of which there may be very large ones.
+/// A definition without its schemas, which can be very large.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default)]
 pub struct Outline {
@@ -31,12 +31,12 @@ pub struct Outline {
 pub struct Names {
     /// API group.
     pub group: String,
-    /// What its kind is called.
+    /// The requested names.
     pub names: CustomResourceDefinitionNames,
 }
 
 impl Outline {
-    /// The names that are this definition's.
+    /// The names accepted for this definition.
     fn accepted(&self) -> CustomResourceDefinitionNames {
         self.status.accepted_names.clone().unwrap_or_default()
     }
@@ -46,7 +46,7 @@ impl Outline {
         is_true(self.status.conditions.as_deref(), "NamesAccepted")
     }
 
-    /// What the status becomes, if that differs. `others` are the other definitions of the group.
+    /// The new status, if it differs from the current one. `others` are the other definitions of the group.
     pub fn next<'a>(
         &self,
         others: impl Iterator<Item = &'a Outline>,
@@ -92,7 +92,7 @@ impl Outline {
     }
 }
 
-/// Whether the definition's kind is served: its names are its own, or once were all.
+/// Whether the definition's kind is served: all its names are accepted, or once were.
 pub(super) fn is_served(definition: &CustomResourceDefinition) -> bool {
     let conditions = definition.status.as_ref().and_then(|status| status.conditions.as_deref());
     is_true(conditions, "NamesAccepted") || is_true(conditions, "Established")
@@ -102,7 +102,7 @@ fn is_true(conditions: Option<&[CustomResourceDefinitionCondition]>, kind: &str)
     conditions.is_some_and(|all| all.iter().any(|own| own.type_ == kind && own.status == "True"))
 }
 
-/// The names of a group that are taken.
+/// The names in use in a group.
 struct Taken {
     resources: Vec<String>,
     kinds: Vec<String>,
@@ -126,7 +126,7 @@ impl Taken {
         taken
     }
 
-    /// Takes over what is free; the first name that is not, if any.
+    /// Accepts the names that are free. Returns the reason and message of the first conflict, if any.
     fn accept(
         &self,
         wanted: &CustomResourceDefinitionNames,

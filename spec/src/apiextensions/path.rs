@@ -1,5 +1,5 @@
-//! The JSONPath of printer columns, the scale subresource and selectable fields: fields, indices, slices, `[*]`, and filters
-//! that compare a field with a text, as in `.status.conditions[?(@.type=="Ready")].status`.
+//! The JSONPath of printer columns, the scale subresource and selectable fields: fields, indices, slices, `[*]`, and
+//! filters that compare a field with a value, as in `.status.conditions[?(@.type=="Ready")].status`.
 
 use std::cmp::Ordering;
 
@@ -20,13 +20,13 @@ enum Step {
     Index(i64),
     /// All items or values.
     All,
-    /// The items from one index to before another.
+    /// The items in a half-open index range.
     Slice(i64, i64),
-    /// The items that have a field, and whose field compares in one of these ways with a value, if there is one.
+    /// The items that have `field`. With a comparison, only those where its ordering against the value is one of these.
     Where { field: Vec<String>, comparison: Option<(&'static [Ordering], Value)> },
 }
 
-/// The longer ones first.
+/// Longer operators come first.
 const COMPARISONS: [(&str, &[Ordering]); 6] = {
     use Ordering::{Equal, Greater, Less};
     [
@@ -40,7 +40,7 @@ const COMPARISONS: [(&str, &[Ordering]); 6] = {
 };
 
 impl Path {
-    /// Understands a path that begins with a dot or a bracket, in braces or not; `None` when it is none.
+    /// Parses a path that begins with a dot or a bracket, optionally in braces; `None` if it is invalid.
     pub(super) fn parse(text: &str) -> Option<Path> {
         if text.len() > PATH_BYTES_MAX {
             return None;
@@ -65,7 +65,7 @@ impl Path {
         Some(Path(steps))
     }
 
-    /// Whether the path only goes from field to field.
+    /// Whether the path consists only of field names.
     pub(super) fn is_plain(&self) -> bool {
         !self.0.is_empty() && self.0.iter().all(|step| matches!(step, Step::Field(_)))
     }
@@ -78,12 +78,12 @@ impl Path {
         })
     }
 
-    /// The same with dots between them.
+    /// The fields of a plain path, joined with dots.
     pub(super) fn dotted(&self) -> String {
         self.fields().collect::<Vec<_>>().join(".")
     }
 
-    /// All values that the path leads to.
+    /// All values that the path selects.
     pub(super) fn find<'v>(&self, root: &'v Value) -> Vec<&'v Value> {
         let mut found = vec![root];
         for step in &self.0 {
@@ -99,7 +99,7 @@ impl Path {
         rest.iter().try_fold(root.get(name)?, |at, step| step.follow(at).first().copied())
     }
 
-    /// Sets the value of a plain path, making the objects on the way; what stands in the way is replaced.
+    /// Sets the value of a plain path, creating intermediate objects and replacing intermediate values of other types.
     pub(super) fn set(&self, root: &mut serde_json::Map<String, Value>, value: Value) {
         let Some((last, way)) = self.0.split_last() else { return };
         let mut at = root;
@@ -161,7 +161,7 @@ fn compare(one: &Value, other: &Value) -> Ordering {
     }
 }
 
-/// A field name up to the next unescaped dot or bracket, and what follows it.
+/// Parses a field name up to the next unescaped dot or bracket. Also returns the remaining input.
 fn field(text: &str) -> Option<(String, &str)> {
     let (mut name, mut chars) = (String::new(), text.char_indices());
     let mut end = text.len();
@@ -179,7 +179,7 @@ fn field(text: &str) -> Option<(String, &str)> {
     (!name.is_empty()).then_some((name, &text[end..]))
 }
 
-/// The inside of a bracket, and what follows it.
+/// Parses the content of a bracket. Also returns the remaining input.
 fn bracket(text: &str) -> Option<(Step, &str)> {
     if let Some(rest) = text.strip_prefix("?(") {
         let (condition, rest) = rest.split_once(")]")?;
@@ -199,7 +199,7 @@ fn bracket(text: &str) -> Option<(Step, &str)> {
     Some((step, rest))
 }
 
-/// `@.a.b=="text"`, with any comparison and a text, a number or a truth value; or `@.a.b` alone.
+/// Parses `@.a.b=="text"`, with any comparison and a string, number or boolean; or `@.a.b` alone.
 fn filter(condition: &str) -> Option<Step> {
     let (left, compared) =
         condition.split_at(condition.find(['=', '!', '<', '>']).unwrap_or(condition.len()));
@@ -223,7 +223,7 @@ fn comparison(text: &str) -> Option<(&'static [Ordering], Value)> {
     }
 }
 
-/// A text in single or double quotes, and what follows it.
+/// Parses a string in single or double quotes. Also returns the remaining input.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let quote = text.chars().next().filter(|char| matches!(char, '"' | '\''))?;
     let (inside, rest) = text[1..].split_once(quote)?;

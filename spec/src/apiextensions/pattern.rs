@@ -1,5 +1,5 @@
-//! Regular expressions of schemas and of rules. They are written in RE2's syntax, as Go has it, and run by the `regex`
-//! crate, in linear time and bounded memory.
+//! Regular expressions of schemas and rules. They use RE2 syntax, as in Go, and are run by the `regex` crate in linear
+//! time and bounded memory.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -8,22 +8,22 @@ use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
 
-/// The room that a pattern is offered, in bytes, until it fits: the crate does not tell how much one takes.
-/// `\p{L}{1,256}` takes 12 MiB.
+/// Size limits in bytes that are tried in order until a pattern compiles, because the crate does not report a pattern's
+/// size. `\p{L}{1,256}` takes 12 MiB.
 const SIZES: [usize; 7] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20, 16 << 20];
-/// The text of one pattern.
+/// Maximum source length of one pattern.
 const TEXT_BYTES_MAX: usize = 32 << 10;
-/// The room of all patterns of a definition.
+/// Maximum compiled size of all patterns of a definition.
 const ALL_BYTES_MAX: usize = 64 << 20;
 
-/// A compiled pattern; it is shown as it was written.
+/// A compiled pattern. It is displayed as its source text.
 #[derive(Debug)]
 pub(super) struct Pattern {
     text: String,
     regex: Regex,
-    /// How many characters a text must have, where `regex` does not count them itself.
+    /// The allowed number of characters, if `regex` does not check the length itself.
     length: Option<RangeInclusive<usize>>,
-    /// The room that it fitted in.
+    /// The size limit under which it compiled.
     pub(super) bytes: usize,
 }
 
@@ -35,10 +35,10 @@ pub(super) struct Patterns {
 }
 
 impl Pattern {
-    /// The most that one of a definition takes, and what one that cannot be compiled counts as.
+    /// Maximum compiled size of one pattern. A pattern that fails to compile is charged this much.
     const BYTES_MAX: usize = SIZES[SIZES.len() - 1];
 
-    /// The error says what is wrong with the text, or that it would take more than `bytes_max`.
+    /// Fails if the pattern is invalid or would take more than `bytes_max`.
     pub(super) fn compile(text: &str, bytes_max: usize) -> Result<Pattern, String> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("it is longer than {TEXT_BYTES_MAX} bytes"));
@@ -59,7 +59,7 @@ impl Pattern {
         self.fits(text) && self.regex.is_match(text)
     }
 
-    /// The matches in a text, each searched when it is asked for.
+    /// A lazy iterator over the matches in a string.
     pub(super) fn find_all<'t>(&self, text: &'t str) -> impl Iterator<Item = regex::Match<'t>> {
         self.fits(text).then(|| self.regex.find_iter(text)).into_iter().flatten()
     }
@@ -82,7 +82,7 @@ impl fmt::Display for Pattern {
 }
 
 impl Patterns {
-    /// As [`Pattern::compile`]; fails too when the definition has no room left.
+    /// Like [`Pattern::compile`], but also fails if the definition's size budget is exhausted.
     pub(super) fn compile(&mut self, text: &str) -> Result<Arc<Pattern>, String> {
         if let Some(known) = self.known.get(text) {
             return Ok(Arc::clone(known));
@@ -96,10 +96,10 @@ impl Patterns {
     }
 }
 
-/// `^[\p{L}]{1,256}$` as `^[\p{L}]*$`, translated, and its count: the crate would compile the large class once for each
-/// character.
+/// Translates `^[\p{L}]{1,256}$` to `^[\p{L}]*$` and a length range, because the crate would compile the large class
+/// once per repetition.
 fn uncounted(text: &str) -> Option<(String, RangeInclusive<usize>)> {
-    /// The largest count that Go takes.
+    /// The largest repetition count that Go accepts.
     const COUNT_MAX: usize = 1000;
     let mut rest = text.strip_prefix("^[").filter(|rest| rest.contains(r"\p") || rest.contains(r"\P"))?;
     let mut any = "^".to_owned();
@@ -110,8 +110,8 @@ fn uncounted(text: &str) -> Option<(String, RangeInclusive<usize>)> {
     (min <= max && max <= COUNT_MAX).then(|| (any + "*$", min..=max))
 }
 
-/// What means the same to the crate. In RE2 `\d`, `\s`, `\w` and `\b` know ASCII only, a brace that begins no count is
-/// a brace, and classes are neither nested nor combined.
+/// Translates RE2 syntax to the crate's. In RE2, `\d`, `\s`, `\w` and `\b` are ASCII-only, a brace that starts no
+/// repetition is a literal, and classes cannot be nested or combined.
 fn translate(mut rest: &str) -> String {
     let mut out = String::with_capacity(rest.len());
     while let Some(next) = take(&mut rest) {
@@ -140,7 +140,7 @@ fn is_count(rest: &str) -> bool {
         && after.strip_prefix(',').unwrap_or(after).trim_start_matches(is_digit).starts_with('}')
 }
 
-/// What follows a backslash.
+/// Translates the input after a backslash.
 fn escape(rest: &mut &str, out: &mut String) {
     match take(rest) {
         Some('d') => out.push_str("[0-9]"),
@@ -170,7 +170,7 @@ fn escape(rest: &mut &str, out: &mut String) {
     }
 }
 
-/// What follows an opening bracket.
+/// Translates the input after an opening bracket.
 fn class(rest: &mut &str, out: &mut String) {
     out.push('[');
     if rest.starts_with('^') {
@@ -189,7 +189,7 @@ fn class(rest: &mut &str, out: &mut String) {
     }
 }
 
-/// One member of a class; whether it is a single character, so that a range may begin with it.
+/// Translates one member of a class. Returns whether it is a single character, which can start a range.
 fn member(rest: &mut &str, out: &mut String) -> bool {
     let is_of_name = |char: char| char.is_ascii_lowercase() || char == '^';
     let named =

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-/// What all objects have, in the words of upstream's documents.
+/// Upstream's descriptions of the fields that all objects have.
 const API_VERSION: &str = "APIVersion defines the versioned schema of this representation of an object. Servers should \
     convert recognized schemas to the latest internal value, and may reject unrecognized values.";
 const KIND: &str = "Kind is a string value representing the REST resource this object represents. Servers may infer this \
@@ -14,7 +14,8 @@ pub(crate) fn schema_name(group: &str, version: &str, kind: &str) -> String {
     format!("{}.{version}.{kind}", reversed.join("."))
 }
 
-/// The declared schema with what all objects have but their metadata, which documents refer to.
+/// The declared schema plus the fields that all objects have, except `metadata`, which the documents add as a
+/// reference.
 pub(super) fn schema(declared: &[u8]) -> Value {
     let declared: Map<String, Value> = serde_json::from_slice(declared).unwrap_or_default();
     let mut schema = declared;

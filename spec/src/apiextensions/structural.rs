@@ -1,7 +1,7 @@
-//! Structural schemas: what a CustomResourceDefinition says of the fields of its objects, compiled.
+//! Structural schemas: the compiled form of a CustomResourceDefinition's schema.
 //!
-//! [`compile`] checks a schema and makes a [`Node`] of it; [`prune`] drops what the schema does not know and fills in
-//! defaults; [`check`] says what is wrong with a value. Follows `k8s.io/apiextensions-apiserver/pkg/apiserver/schema`.
+//! [`compile`] validates a schema and builds a [`Node`]; [`prune`] drops unknown fields and fills in defaults;
+//! [`check`] validates a value. Follows `k8s.io/apiextensions-apiserver/pkg/apiserver/schema`.
 
 pub(super) mod check;
 mod compile;
@@ -23,14 +23,14 @@ use super::pattern::Pattern;
 
 pub(super) use compile::{compile, inner};
 
-/// What is known of a value: of an object, of a field, or inside `allOf` and the like.
+/// The compiled schema of an object, of a field, or of a branch of `allOf` and the like.
 #[derive(Debug, Default)]
 pub(super) struct Node {
     pub(super) kind: Option<Kind>,
     pub(super) nullable: bool,
-    /// A number or a text.
+    /// The value is an integer or a string.
     pub(super) int_or_string: bool,
-    /// Fields that are not listed may be there.
+    /// Unknown fields are preserved.
     pub(super) preserve: bool,
     /// The object has `apiVersion`, `kind` and `metadata` of its own.
     pub(super) embedded: bool,
@@ -44,7 +44,7 @@ pub(super) struct Node {
     pub(super) rules: Vec<Rule>,
     /// Whether this node or one inside it has rules.
     pub(super) has_rules: bool,
-    /// The length of the shortest value in JSON, as Kubernetes reckons it.
+    /// The length of the shortest valid value in JSON, as Kubernetes computes it.
     pub(super) bytes_min: u64,
     checks: Checks,
 }
@@ -60,24 +60,24 @@ pub(super) enum Kind {
     Boolean,
 }
 
-/// What may be in an object besides its properties.
+/// The `additionalProperties` of an object.
 #[derive(Debug, Default)]
 pub(super) enum Additional {
-    /// Nothing was said.
+    /// Not specified.
     #[default]
     Unsaid,
-    /// Nothing: it is refused, not pruned.
+    /// Additional properties are rejected, not pruned.
     Forbidden,
-    /// Anything.
+    /// Any value is allowed.
     Any,
-    /// Values like this.
+    /// Values must match this schema.
     Of(Box<Node>),
 }
 
-/// How the items of a list are told apart.
+/// How the items of a list are identified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum List {
-    /// Not at all.
+    /// Items have no identity.
     #[default]
     Atomic,
     /// By value.
@@ -86,7 +86,7 @@ pub(super) enum List {
     Map(Vec<String>),
 }
 
-/// What a value must satisfy. Boxed or empty where few values have it.
+/// Value constraints. Rarely used ones are boxed or empty.
 #[derive(Debug, Default)]
 struct Checks {
     required: Vec<String>,
@@ -111,14 +111,14 @@ struct Bounds {
     properties: Range,
 }
 
-/// Whether a limit itself is inside.
+/// Whether a bound is inclusive or exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Edge {
     Inside,
     Outside,
 }
 
-/// At least and at most so many.
+/// A minimum and a maximum count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Range {
     min: Option<usize>,
@@ -151,12 +151,12 @@ impl Kind {
 }
 
 impl Node {
-    /// Whether an object keeps the fields of which nothing is said.
+    /// Whether an object preserves unknown fields.
     pub(super) fn keeps_unknown(&self) -> bool {
         self.preserve || matches!(self.additional, Additional::Any | Additional::Forbidden)
     }
 
-    /// The schema of a field of an object; `None` when nothing is known of it.
+    /// The schema of an object's field; `None` if the field is unknown.
     pub(super) fn field(&self, name: &str) -> Option<&Node> {
         self.properties.get(name).or(match &self.additional {
             Additional::Of(values) => Some(values),
@@ -164,17 +164,17 @@ impl Node {
         })
     }
 
-    /// The schema that a path such as `.a['b']` leads to.
+    /// The schema at a path such as `.a['b']`.
     pub(super) fn below(&self, path: &str) -> Option<&Node> {
         JsonPath::parse(path).filter(JsonPath::is_plain)?.fields().try_fold(self, Node::field)
     }
 
-    /// The format of its texts.
+    /// The string format.
     pub(super) fn format(&self) -> Option<&str> {
         self.checks.format.as_deref()
     }
 
-    /// The most characters, items or properties that a value may have.
+    /// The maximum number of characters, items or properties.
     pub(super) fn size_max(&self) -> Option<u64> {
         let bounds = self.checks.bounds.as_ref()?;
         let range = match self.kind {
@@ -185,7 +185,7 @@ impl Node {
         range.max.map(|max| max as u64)
     }
 
-    /// The bytes of the longest text, if only certain ones are allowed.
+    /// The length in bytes of the longest string in `enum`, if there is one.
     pub(super) fn longest_word(&self) -> Option<u64> {
         self.checks
             .one_of_values
@@ -196,7 +196,7 @@ impl Node {
             .max()
     }
 
-    /// The word of its type, as messages about rules show it for a value.
+    /// The type name that rule errors show in place of the value.
     pub(super) fn word(&self) -> &'static str {
         match self.kind {
             _ if self.int_or_string => "integer",
@@ -205,12 +205,12 @@ impl Node {
         }
     }
 
-    /// Whether some default is in it, so that an object may be served with more than is stored.
+    /// Whether the schema contains a default, so that a served object may have more fields than the stored one.
     pub(super) fn has_defaults(&self) -> bool {
         self.default.is_some() || self.inside().any(Node::has_defaults)
     }
 
-    /// The schemas of what is in the value.
+    /// The child schemas.
     fn inside(&self) -> impl Iterator<Item = &Node> {
         let values = match &self.additional {
             Additional::Of(values) => Some(&**values),

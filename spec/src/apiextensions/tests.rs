@@ -1,4 +1,4 @@
-//! Definitions and objects of the kinds that they declare, as requests bring them.
+//! Tests of definitions and their objects, as sent in requests.
 
 mod definitions;
 
@@ -52,7 +52,7 @@ pub(super) fn changed(kind: &Kind, old: &str, new: &str, target: Target) -> Resu
     rewritten(kind, old.as_ref(), new, target)
 }
 
-/// What a client gets that writes `new` over an object, which may have been made under another definition.
+/// The result of writing `new` over an object, which may have been created under another definition.
 pub(super) fn rewritten(
     kind: &Kind,
     old: &dyn Object,

@@ -1,4 +1,4 @@
-//! APIService: who serves a group and version of the API.
+//! APIService: the server of an API group and version.
 //!
 //! Rules: `kube-aggregator/pkg/apis/apiregistration/validation`; columns: `kube-aggregator/pkg/registry/apiservice`.
 

@@ -1,4 +1,4 @@
-//! Fields that an application would change and others own, and how that is told.
+//! Apply conflicts and their error messages.
 
 use std::fmt;
 
@@ -6,21 +6,21 @@ use crate::managed::compare::Changes;
 use crate::managed::{Entry, FieldSet, Managed, Operation};
 use crate::status::{Cause, Reason, Status};
 
-/// Fields that others own with other values.
+/// Fields that other managers own with different values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflicts {
     /// Each owner, as messages name it, and the fields; sorted.
     owners: Vec<(String, FieldSet)>,
 }
 
-/// The conflicts of what `mine` changes with the fields of others.
+/// The conflicts between the changes of `mine` and the fields of other managers.
 pub(super) fn find(managed: &Managed, mine: &Entry, changes: &Changes) -> Option<Conflicts> {
     let others = managed.entries.iter().filter(|entry| !entry.is_of(mine));
     let owners = others.map(|entry| (describe(entry), entry.fields.intersection(&changes.written)));
     Conflicts::of(owners.collect())
 }
 
-/// An owner in upstream's words.
+/// Formats an owner as upstream's messages do.
 fn describe(entry: &Entry) -> String {
     let mut text = format!("{:?}", entry.manager);
     if !entry.subresource.is_empty() {
@@ -39,7 +39,7 @@ impl Conflicts {
         (!owners.is_empty()).then_some(Conflicts { owners })
     }
 
-    /// Those that are not about these fields.
+    /// The conflicts that remain after excluding the `allowed` fields.
     pub(super) fn but_for(self, allowed: &FieldSet) -> Option<Conflicts> {
         let rest = self.owners.into_iter().map(|(owner, fields)| (owner, fields.difference(allowed)));
         Conflicts::of(rest.collect())
@@ -52,7 +52,7 @@ impl Conflicts {
             .flat_map(|(owner, fields)| fields.paths().into_iter().map(|path| (owner.as_str(), path)))
     }
 
-    /// The answer to the client.
+    /// The response to the client.
     pub fn status(&self) -> Status {
         let mut status =
             Status { code: 409, reason: Reason::Conflict, message: self.to_string(), details: None };

@@ -1,7 +1,7 @@
-//! The annotation of client-side apply: what its user still owns by it, and keeping it in step.
+//! The annotation of client-side apply: which fields it gives its user, and keeping it up to date.
 //!
-//! `kubectl apply` without a server's help kept the configuration in an annotation. One who changes over to server-side
-//! apply with the same files has no conflict with himself.
+//! Client-side `kubectl apply` stores the configuration in an annotation. A user who switches to server-side apply with
+//! the same files gets no conflicts with those fields.
 
 use serde_json::Value;
 

@@ -1,5 +1,5 @@
-//! Merging a configuration into an object, and taking fields out of one. Text in, text out: what is not touched is
-//! copied as it is.
+//! Merges a configuration into an object, and removes fields from an object. Operates on JSON text, and copies
+//! untouched parts verbatim.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,10 +7,10 @@ use crate::managed::level::{is_void, member, members};
 use crate::managed::shape::{Item, ItemError, Shape};
 use crate::managed::{Element, FieldSet, Node};
 
-/// Appends `live` with everything that `config` says.
+/// Appends `live` merged with `config`.
 ///
 /// # Errors
-/// A list has items that cannot be told apart.
+/// A list has items that cannot be identified.
 pub(super) fn merge(live: &str, config: &str, shape: Shape<'_>, out: &mut String) -> Result<(), ItemError> {
     let is_empty = is_void(live) && is_void(config);
     if is_empty || live == config {
@@ -45,7 +45,7 @@ fn merge_members(live: &str, config: &str, shape: Shape<'_>, out: &mut String) -
     Ok(())
 }
 
-/// Items that both have stand in the configuration's order, the others where they stood among them.
+/// Items in both lists follow the configuration's order; the others keep their positions relative to them.
 fn merge_items(
     live: &[Item<'_>],
     config: &[Item<'_>],
@@ -73,7 +73,8 @@ fn merge_items(
                 list.next(out);
                 out.push_str(item.value);
             }
-            // Its turn has come, and that of the new ones before it. One that is met too early waits for its turn.
+            // The next shared item is written with the new items before it. A shared item that is out of order is
+            // written later.
             Some(position) if shared.next_if_eq(position).is_some() => {
                 put(&config[next..=*position], &mut list, out)?;
                 next = position + 1;
@@ -130,7 +131,7 @@ pub(super) fn without(text: &str, gone: &FieldSet, shape: Shape<'_>, out: &mut S
     }
 }
 
-/// What is gone below a path; `None` when the path itself is.
+/// The fields to remove below a path; `None` if the path itself is removed.
 fn left(node: Option<&Node>) -> Option<&FieldSet> {
     static NOTHING: FieldSet = FieldSet::empty();
     match node {
@@ -140,7 +141,7 @@ fn left(node: Option<&Node>) -> Option<&FieldSet> {
     }
 }
 
-/// The commas of a list or object.
+/// Writes the commas of a list or object.
 struct List {
     is_first: bool,
 }

@@ -10,7 +10,7 @@ use crate::managed;
 use crate::resource::Target;
 use crate::schema;
 
-/// An object of the group apps/v1 and the account of its owners.
+/// An apps/v1 object and its managed fields.
 #[derive(Clone, Debug, Default)]
 struct State {
     object: Option<Value>,

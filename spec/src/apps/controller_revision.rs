@@ -1,4 +1,4 @@
-//! ControllerRevision: a template as it once was, to go back to.
+//! ControllerRevision: a snapshot of a template, for rollbacks.
 //!
 //! Rules: `pkg/apis/apps/validation` (ValidateControllerRevision), `pkg/registry/apps/controllerrevision`; columns:
 //! `pkg/printers/internalversion`.

@@ -1,4 +1,4 @@
-//! DaemonSet: one pod on every node that suits.
+//! DaemonSet: one pod on every eligible node.
 //!
 //! Rules: <https://kubernetes.io/docs/concepts/workloads/controllers/daemonset/>, `pkg/apis/apps/v1/defaults.go`,
 //! `pkg/apis/apps/validation`, `pkg/registry/apps/daemonset`; columns: `pkg/printers/internalversion`.
@@ -107,7 +107,7 @@ impl Resource for DaemonSet {
     }
 }
 
-/// The generation of the template, which is kept as an annotation.
+/// The generation of the template, which is stored as an annotation.
 trait TemplateGeneration {
     fn template_generation(&self) -> i64;
     fn count_template(&mut self, count: i64);

@@ -1,4 +1,4 @@
-//! Deployment: pods alike, brought from one version to the next without a gap.
+//! Deployment: identical pods with rolling updates.
 //!
 //! Rules: <https://kubernetes.io/docs/concepts/workloads/controllers/deployment/>, `pkg/apis/apps/v1/defaults.go`,
 //! `pkg/apis/apps/validation`, `pkg/registry/apps/deployment`; columns: `pkg/printers/internalversion`.
@@ -19,7 +19,7 @@ use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 use crate::validation;
 
-/// How much of a Deployment may be missing, and how much too many, while it rolls.
+/// The default `maxUnavailable` and `maxSurge` of a rolling update.
 const QUARTER: &str = "25%";
 
 impl Resource for Deployment {
@@ -150,7 +150,7 @@ fn validate_rolling(rolling: &RollingUpdateDeployment, path: &Path<'_>, errors: 
     validation::nonnegative_or_percent(&unavailable_path, unavailable, errors);
     validation::nonnegative_or_percent(&surge_path, surge, errors);
     if validation::count_or_percent(unavailable) == 0 && validation::count_or_percent(surge) == 0 {
-        // Nothing could ever be replaced.
+        // No pod could ever be replaced.
         let shown = validation::shown_port(unavailable);
         errors.invalid(&unavailable_path, shown, "may not be 0 when `maxSurge` is 0");
     }

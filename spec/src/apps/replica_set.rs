@@ -1,4 +1,4 @@
-//! ReplicaSet: a number of pods alike.
+//! ReplicaSet: a number of identical pods.
 //!
 //! Rules: `pkg/apis/apps/validation`, `pkg/registry/apps/replicaset`; columns: `pkg/printers/internalversion`.
 

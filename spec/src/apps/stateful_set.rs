@@ -1,4 +1,4 @@
-//! StatefulSet: pods that keep their names.
+//! StatefulSet: pods with stable names.
 //!
 //! Rules: <https://kubernetes.io/docs/concepts/workloads/controllers/statefulset/>, `pkg/apis/apps/v1/defaults.go`,
 //! `pkg/apis/apps/validation`, `pkg/registry/apps/statefulset`; columns: `pkg/printers/internalversion`.
@@ -21,14 +21,14 @@ use crate::resource::{Declaration, NameRule, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 use crate::{meta, validation};
 
-/// What may change in a set that exists, as the refusal words it.
+/// The error message that lists the mutable fields.
 const UPDATABLE: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
     'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
 
 impl Resource for StatefulSet {
     fn declaration() -> Declaration {
         let below = &[Subresource::SCALE, Subresource::STATUS];
-        // Its name begins the host names of its pods.
+        // Its name is the prefix of its pods' host names.
         Declaration {
             name_rule: NameRule::Dns1123Label,
             ..workload::declaration::<Self>("statefulset", &["sts"], below)
@@ -133,7 +133,7 @@ impl Resource for StatefulSet {
     }
 }
 
-/// The template as pods are made of it: each claim is a volume too.
+/// The template from which pods are created: each claim is also a volume.
 fn with_claims(spec: &StatefulSetSpec) -> PodTemplateSpec {
     let mut template = spec.template.clone();
     let claims: Vec<&str> = spec
@@ -158,7 +158,7 @@ fn with_claims(spec: &StatefulSetSpec) -> PodTemplateSpec {
 }
 
 fn default_strategy(strategy: &mut StatefulSetUpdateStrategy) {
-    // Who names the type gets no parameters, and can name another one later.
+    // An explicit type gets no default parameters, so it can be changed later.
     if strategy.type_.as_deref().is_none_or(str::is_empty) {
         strategy.type_ = Some("RollingUpdate".to_owned());
         strategy.rolling_update.get_or_insert_default();
@@ -169,7 +169,7 @@ fn default_strategy(strategy: &mut StatefulSetUpdateStrategy) {
     }
 }
 
-/// The spec without the fields that may change.
+/// The spec without its mutable fields.
 fn fixed(spec: &StatefulSetSpec) -> StatefulSetSpec {
     StatefulSetSpec {
         selector: spec.selector.clone(),

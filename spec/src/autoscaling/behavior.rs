@@ -1,4 +1,4 @@
-//! How fast an autoscaler may change a target: what is filled in, and what is refused.
+//! Defaults and validation of an autoscaler's scaling behavior.
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
@@ -9,13 +9,13 @@ use crate::validation;
 const WINDOW_SECONDS_MAX: i32 = 3600;
 const PERIOD_SECONDS_MAX: i32 = 1800;
 
-/// Fills in what a user left out of rules that they began to write.
+/// Fills in the omitted parts of a partly specified behavior.
 pub(super) fn set_defaults(behavior: &mut HorizontalPodAutoscalerBehavior) {
     let policy = |kind: &str, value| HPAScalingPolicy { type_: kind.to_owned(), value, period_seconds: 15 };
     let up = behavior.scale_up.get_or_insert_default();
     up.stabilization_window_seconds.get_or_insert(0);
     complete(up, vec![policy("Pods", 4), policy("Percent", 100)]);
-    // Its window is the controller's to choose.
+    // The controller chooses the scale-down stabilization window.
     complete(behavior.scale_down.get_or_insert_default(), vec![policy("Percent", 100)]);
 }
 

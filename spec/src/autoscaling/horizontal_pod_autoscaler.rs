@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscaler: as many pods as the load asks for.
+//! HorizontalPodAutoscaler: scales the number of pods with the load.
 //!
 //! Rules: `pkg/apis/autoscaling/v2/defaults.go`, `pkg/apis/autoscaling/validation`; columns:
 //! `pkg/printers/internalversion`.
@@ -15,12 +15,12 @@ use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age, first_and_more};
 
-/// The share of the cpu they ask for that pods should use when nothing else is said.
+/// The default target CPU utilization, as a percentage of the pods' requests.
 const CPU_PERCENT: i32 = 80;
-/// Metrics in a cell.
+/// How many metrics a table cell shows.
 const SHOWN: usize = 2;
 
-/// What every version of the kind declares.
+/// The parts of the declaration that all versions share.
 pub(super) fn declare(declaration: Declaration) -> Declaration {
     declaration.short_names(&["hpa"]).in_category_all().subresources(&[Subresource::STATUS])
 }
@@ -100,7 +100,7 @@ impl Resource for HorizontalPodAutoscaler {
     }
 }
 
-/// The metric that asks for a share of the cpu.
+/// The metric for a target CPU utilization.
 pub(super) fn cpu(percent: i32) -> MetricSpec {
     let target = MetricTarget {
         type_: "Utilization".to_owned(),
@@ -114,7 +114,7 @@ pub(super) fn cpu(percent: i32) -> MetricSpec {
     }
 }
 
-/// Each metric as `name: is/should be`.
+/// Formats each metric as `name: current/target`.
 fn targets(autoscaler: &HorizontalPodAutoscaler) -> String {
     let status = autoscaler.status.as_ref();
     let current = |name: &str| -> Option<&MetricValueStatus> {

@@ -1,4 +1,4 @@
-//! What the metrics of an autoscaler must look like.
+//! Validation of an autoscaler's metrics.
 //!
 //! Follows `pkg/apis/autoscaling/validation` (validateMetricSpec).
 
@@ -10,7 +10,7 @@ use crate::field_error::{FieldErrors, Path};
 use crate::quantity::Amount;
 use crate::{meta, validation};
 
-/// One metric: it has the source that its type names, and no other.
+/// Validates one metric: it must have the source that its type names, and no other.
 pub(super) fn validate(metric: &MetricSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let sources = [
         ("ContainerResource", "containerResource", metric.container_resource.as_ref().map(|own| &own.target)),
@@ -37,7 +37,7 @@ pub(super) fn validate(metric: &MetricSpec, path: &Path<'_>, errors: &mut FieldE
     names(metric, path, errors);
 }
 
-/// An object that is scaled or measured.
+/// Validates a reference to a scaled or measured object.
 pub(super) fn reference(object: &CrossVersionObjectReference, path: &Path<'_>, errors: &mut FieldErrors) {
     validation::reference(path, None, &object.kind, &object.name, errors);
     if let Some(version) = object.api_version.as_ref().filter(|version| version.matches('/').count() > 1) {

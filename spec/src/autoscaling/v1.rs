@@ -1,7 +1,6 @@
-//! HorizontalPodAutoscaler of autoscaling/v1: the newer kind's objects, as far as the older fields tell of them.
+//! HorizontalPodAutoscaler of autoscaling/v1: the v2 objects, as far as the v1 fields can represent them.
 //!
-//! Follows `pkg/apis/autoscaling/v1/conversion.go`. What the older version has no field for stays as it is when an object
-//! is written through it.
+//! Follows `pkg/apis/autoscaling/v1/conversion.go`. A write through v1 preserves the fields that v1 lacks.
 
 use k8s_openapi::api::autoscaling::{v1, v2};
 
@@ -30,7 +29,7 @@ impl Codec for View {
     }
 
     fn served(&self, stored: &[u8]) -> Option<Vec<u8>> {
-        // What cannot be read here was written by a newer version of this program; its own fields are the best there is.
+        // An object that cannot be decoded was written by a newer release, and is served unconverted.
         let newer: v2::HorizontalPodAutoscaler = from_json(stored).ok()?;
         Some(encode_stored(&to_v1(newer)))
     }
@@ -50,7 +49,7 @@ impl Codec for View {
     }
 }
 
-/// The percent of cpu that a metric aims at, if it is the one that the older version knows.
+/// The target CPU percentage, if this is the one metric that v1 supports.
 fn cpu_target(metric: &v2::MetricSpec) -> Option<i32> {
     metric.resource.as_ref().filter(|own| own.name == "cpu")?.target.average_utilization
 }

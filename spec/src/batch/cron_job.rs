@@ -1,4 +1,4 @@
-//! CronJob: Jobs at set times.
+//! CronJob: creates Jobs on a schedule.
 //!
 //! Rules: <https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/>, `pkg/apis/batch/v1/defaults.go`,
 //! `pkg/apis/batch/validation`, `pkg/registry/batch/cronjob`; columns: `pkg/printers/internalversion`.
@@ -133,7 +133,8 @@ fn validate_spec(spec: &CronJobSpec, errors: &mut FieldErrors) {
     job::validate_spec(job, &template, errors);
 }
 
-/// Whether there is such a zone is known where the database is; a path out of it is no name.
+/// Checks only the syntax, which excludes path traversal. Whether the zone exists is checked where the time zone
+/// database is available.
 fn validate_zone(zone: &str, path: &Path<'_>, errors: &mut FieldErrors) {
     let is_plain = |part: &str| {
         !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_+-".contains(&byte))

@@ -24,20 +24,20 @@ pub(super) use validate::spec as validate_spec;
 
 /// Label of a Job's pods: the Job's name.
 pub const NAME_LABEL: &str = "batch.kubernetes.io/job-name";
-/// Label of a Job's pods: the Job's uid. The selector that the server makes asks for it.
+/// Label of a Job's pods: the Job's uid. The generated selector matches on it.
 pub const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
-/// The same labels as they were called before.
+/// The legacy names of the same labels.
 const OLD_LABELS: [&str; 2] = ["job-name", "controller-uid"];
 
-/// Who runs Jobs that name nobody.
+/// The controller of Jobs that do not set `managedBy`.
 pub const OWN_CONTROLLER: &str = "kubernetes.io/job-controller";
 
-/// True when each pod of the Job has a number and each number has to succeed once.
+/// True for an Indexed Job: each pod has a completion index, and each index must succeed once.
 pub fn is_indexed(spec: &JobSpec) -> bool {
     spec.completion_mode.as_deref() == Some("Indexed")
 }
 
-/// True when the condition of this type is there and holds.
+/// True when the Job has this condition with status `True`.
 pub fn holds(job: &Job, condition: &str) -> bool {
     let conditions = job.status.as_ref().and_then(|status| status.conditions.as_deref());
     conditions.unwrap_or_default().iter().any(|own| own.type_ == condition && own.status == "True")
@@ -57,7 +57,7 @@ impl Resource for Job {
         let spec = self.spec.get_or_insert_default();
         default_spec(spec);
         let labels = spec.template.metadata.as_ref().and_then(|meta| meta.labels.clone());
-        // A Job without labels has those of its pods, once these have all of theirs.
+        // A Job without labels inherits its template's, once the generated labels have been added to those.
         if spec.selector.is_some() && self.metadata.labels.as_ref().is_none_or(|own| own.is_empty()) {
             self.metadata.labels = labels.filter(|labels| !labels.is_empty());
         }
@@ -86,7 +86,7 @@ impl Resource for Job {
         let Some(spec) = &self.spec else { return };
         validate::spec(spec, &SPEC, errors);
         validate::selector(spec, errors);
-        // Each of its pods has a host name that ends with its number.
+        // Each pod's host name ends with its index.
         if let (true, Some(name), Some(count @ 1..)) =
             (is_indexed(spec), &self.metadata.name, spec.completions)
             && let last = format!("{name}-{}", count - 1)
@@ -125,7 +125,7 @@ fn default_spec(spec: &mut JobSpec) {
         spec.completions = Some(1);
     }
     spec.parallelism.get_or_insert(1);
-    // Where each number has a limit of its own, all together have none.
+    // With a per-index backoff limit, there is no overall limit by default.
     spec.backoff_limit.get_or_insert(if spec.backoff_limit_per_index.is_some() { i32::MAX } else { 6 });
     spec.suspend.get_or_insert(false);
     spec.manual_selector.get_or_insert(false);
@@ -135,7 +135,8 @@ fn default_spec(spec: &mut JobSpec) {
     default_pods(spec);
 }
 
-/// What is filled in the template of a CronJob too. The rest is left to each Job: it depends on fields that may change.
+/// The defaults that also apply to a CronJob's template. The others are set per Job, because they depend on mutable
+/// fields.
 pub(super) fn default_pods(spec: &mut JobSpec) {
     for rule in spec.pod_failure_policy.iter_mut().flat_map(|policy| policy.rules.iter_mut()) {
         for pattern in rule.on_pod_conditions.iter_mut().flatten() {
@@ -145,7 +146,7 @@ pub(super) fn default_pods(spec: &mut JobSpec) {
     default_template(&mut spec.template);
 }
 
-/// Gives the template labels that no other Job has, and asks for them.
+/// Adds labels unique to this Job to the template, and generates the selector for them.
 fn select_own_pods(spec: &mut JobSpec, meta: &ObjectMeta) {
     let (name, uid) = (meta.name.clone().unwrap_or_default(), meta.uid.clone().unwrap_or_default());
     let labels = spec.template.metadata.get_or_insert_default().labels.get_or_insert_default();
@@ -154,7 +155,7 @@ fn select_own_pods(spec: &mut JobSpec, meta: &ObjectMeta) {
     {
         labels.insert(label.to_owned(), value.clone());
     }
-    // A selector that the author gave stays, and is refused.
+    // A user-supplied selector is kept, and validation rejects it.
     let selector = spec.selector.get_or_insert_default();
     if *selector == LabelSelector::default() {
         selector.match_labels = Some([(UID_LABEL.to_owned(), uid)].into());

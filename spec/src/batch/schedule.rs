@@ -1,8 +1,8 @@
-//! Schedules in the five fields of cron, as Kubernetes reads them: names of months and days, lists, ranges, steps, the
-//! `@` words, `@every` with a duration; and when they are due, in any time zone.
+//! Five-field cron schedules as Kubernetes parses them: month and day names, lists, ranges, steps, `@` descriptors, and
+//! `@every` with a duration. Computes their run times in any time zone.
 //!
-//! Meaning and messages follow the parser that Kubernetes uses. Two of its rules surprise: when both days (of the month
-//! and of the week) are restricted, either will do; a time that the clock skips in spring is not made up for.
+//! Semantics and messages follow the parser that Kubernetes uses. Two rules are surprising: if both the day of the
+//! month and the day of the week are restricted, either may match; and a time that daylight saving skips does not run.
 
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
@@ -10,50 +10,50 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 
 use crate::apiextensions::structural::format::duration_nanos;
 
-/// Nothing is looked for further ahead than this: the 29th of February comes within eight years.
+/// Search horizon: 29 February occurs at least every eight years.
 const DAYS_AHEAD: usize = 8 * 366;
 
-/// What is wrong with a schedule.
+/// Why a schedule is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
     /// Too many or too few fields.
     #[error("expected exactly 5 fields, found {found}: [{text}]")]
     Fields {
-        /// How many there are.
+        /// The number of fields.
         found: usize,
-        /// All of them.
+        /// The fields as written.
         text: String,
     },
-    /// An `@` word that is none.
+    /// An unknown `@` descriptor.
     #[error("unrecognized descriptor: {0}")]
     Descriptor(String),
-    /// What follows `@every` is no duration.
+    /// The argument of `@every` is not a duration.
     #[error("failed to parse duration {0}")]
     Duration(String),
     /// Neither a number nor a name.
     #[error("failed to parse int from {0}")]
     Number(String),
-    /// Below or above what the field can be.
+    /// A value is out of its field's range.
     #[error("{value} is outside of {min} to {max}: {text}")]
     Range {
-        /// What was asked for.
+        /// The given value.
         value: u32,
-        /// The least.
+        /// The minimum.
         min: u32,
-        /// The most.
+        /// The maximum.
         max: u32,
-        /// Where.
+        /// The expression that contains it.
         text: String,
     },
-    /// More than one `-` or `/`, a range from high to low, or a step of nothing.
+    /// More than one `-` or `/`, a descending range, or a step of zero.
     #[error("not a value, a range or a step: {0}")]
     Form(String),
-    /// A time zone belongs in the field of its own.
+    /// The schedule contains a time zone, which belongs in `timeZone`.
     #[error("cannot use TZ or CRON_TZ in schedule, use timeZone field instead")]
     Zone,
 }
 
-/// When something is due.
+/// A parsed cron schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule(Rule);
 
@@ -75,7 +75,7 @@ struct Calendar {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// Whether days of the month, and of the week, are all alike.
+    /// Whether the day of the month is unrestricted. `any_weekday` is the same for the day of the week.
     any_day: bool,
     any_weekday: bool,
 }
@@ -98,14 +98,14 @@ const MONTHS: Field = Field {
 const WEEKDAYS: Field = Field { min: 0, max: 6, names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] };
 
 impl Schedule {
-    /// Reads a schedule.
+    /// Parses a schedule.
     pub fn parse(text: &str) -> Result<Schedule, ScheduleError> {
         let text = text.trim();
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
             return Err(ScheduleError::Zone);
         }
         if let Some(duration) = text.strip_prefix("@every ") {
-            // As Go reads it, which has no days and no words.
+            // Go's duration syntax, which has no days and no spelled-out units.
             let mut units = duration.split(|char: char| char.is_ascii_digit() || ".+-".contains(char));
             let is_plain =
                 units.all(|unit| ["", "ns", "us", "µs", "μs", "ms", "s", "m", "h"].contains(&unit));
@@ -131,7 +131,7 @@ impl Schedule {
         })))
     }
 
-    /// The same, with the periods of `@every` counted from `start`: the last run, or the creation.
+    /// This schedule with the periods of `@every` counted from `start`: the last run, or the creation time.
     #[must_use]
     pub fn counted_from(&self, start: Timestamp) -> Schedule {
         match self.0 {
@@ -140,7 +140,7 @@ impl Schedule {
         }
     }
 
-    /// The first time after `after`; `None` when there is none in years.
+    /// The first run time after `after`; `None` if there is none within eight years.
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match self.0 {
             Rule::Calendar(ref calendar) => calendar.next(after, zone),
@@ -150,8 +150,8 @@ impl Schedule {
         }
     }
 
-    /// The last time that is later than `after` and not later than `until`, and how many such times there are; more
-    /// than `count_max` are not counted.
+    /// The last run time later than `after` and not later than `until`, and the number of such times, capped at
+    /// `count_max`.
     pub fn last(
         &self,
         after: Timestamp,
@@ -171,7 +171,7 @@ impl Schedule {
     }
 }
 
-/// How many whole periods lie between the origin and a time.
+/// The number of whole periods between the origin and `time`.
 fn periods(origin: i64, period: i64, time: Timestamp) -> i64 {
     (time.as_second() - origin).div_euclid(period)
 }
@@ -206,7 +206,7 @@ impl Calendar {
         found.map(|time| (time, count))
     }
 
-    /// The times of one day of the zone's calendar, in order. Where the clock is turned back, an hour comes twice.
+    /// The run times on one local day, in order. When the clock is set back, an hour occurs twice.
     fn due_on(&self, day: Date, zone: &TimeZone) -> Vec<Timestamp> {
         if !self.has_day(day) {
             return Vec::new();
@@ -242,7 +242,7 @@ fn has(set: u64, value: u32) -> bool {
     set & (1 << value) != 0
 }
 
-/// What an `@` word stands for.
+/// Expands an `@` descriptor.
 fn word(text: &str) -> Result<&'static str, ScheduleError> {
     match text {
         "@yearly" | "@annually" => Ok("0 0 1 1 *"),
@@ -255,7 +255,7 @@ fn word(text: &str) -> Result<&'static str, ScheduleError> {
 }
 
 impl Field {
-    /// The values, as bits, and whether they are all that there can be.
+    /// Returns the values as a bit set, and whether the field is unrestricted.
     fn parse(&self, text: &str) -> Result<(u64, bool), ScheduleError> {
         let (mut set, mut any) = (0, false);
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -266,7 +266,7 @@ impl Field {
         if set == 0 { Err(ScheduleError::Form(text.to_owned())) } else { Ok((set, any)) }
     }
 
-    /// `*`, `a`, `a-b`, each with `/step`; `a/step` goes on to the end.
+    /// Parses `*`, `a` or `a-b`, each with an optional `/step`. `a/step` runs to the field's maximum.
     fn part(&self, text: &str) -> Result<(u64, bool), ScheduleError> {
         let wrong = || ScheduleError::Form(text.to_owned());
         let (range, step) = match text.split_once('/') {

@@ -1,4 +1,4 @@
-//! CertificateSigningRequest: a key for which somebody wants a certificate, and what became of that.
+//! CertificateSigningRequest: a request for a certificate, and its outcome.
 //!
 //! Rules: `pkg/apis/certificates/validation`, `pkg/registry/certificates/certificates`; columns:
 //! `pkg/printers/internalversion`.
@@ -13,9 +13,9 @@ use crate::field_error::{FieldErrors, Shown};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age, human_duration};
 
-/// Certificates of clients of the API.
+/// The signer of API client certificates.
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-/// The conditions that are decided by whoever may approve.
+/// The conditions that only an approver can set.
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
 const SECONDS_MIN: i32 = 600;
 const PEM_BEGIN: &[u8] = b"-----BEGIN CERTIFICATE REQUEST-----";
@@ -48,8 +48,8 @@ impl Resource for CertificateSigningRequest {
         self.status = None;
     }
 
-    /// What is asked for stays. A decision is written through one path, the certificate through the other, other conditions through
-    /// both.
+    /// The spec is immutable. Decisions are written through `/approval`, the certificate through `/status`, and other
+    /// conditions through either.
     fn prepare_update(&mut self, old: &Self, target: Target) {
         self.spec.clone_from(&old.spec);
         let given = self.status.take().unwrap_or_default();

@@ -1,14 +1,14 @@
-//! What a WebAssembly binary is, told from its outline, before anything is compiled: component or core module, its
-//! imports and exports, and whether it keeps within the limits of compilation.
+//! Inspects a WebAssembly binary without compiling it: whether it is a component or a core module, its imports and
+//! exports, and whether it is within the compilation limits.
 
 use wasmparser::{ComponentTypeRef, Parser, Payload, TypeBounds};
 
-/// One function's body at most. Register allocation takes more than linear time and memory; the largest functions
-/// of interpreters compiled to WebAssembly have a few hundred kilobytes.
+/// Maximum size of one function body. Register allocation takes superlinear time and memory; the largest functions of
+/// interpreters compiled to WebAssembly have a few hundred kilobytes.
 const FUNCTION_BYTES: usize = 2 << 20;
-/// Functions of all modules of a component at most; a Python interpreter has about 20,000.
+/// Maximum number of functions in all modules of a component; a Python interpreter has about 20,000.
 const FUNCTIONS: usize = 250_000;
-/// Modules and components inside each other at most.
+/// Maximum nesting of modules and components.
 const DEPTH: usize = 32;
 
 /// The outline of a binary.
@@ -16,9 +16,9 @@ const DEPTH: usize = 32;
 pub struct Outline {
     /// Component or core module.
     pub form: Form,
-    /// Imports of the outermost level. Of a core module: `module.name`.
+    /// Top-level imports.
     pub imports: Vec<Import>,
-    /// Names of the exports of the outermost level.
+    /// Names of the top-level exports.
     pub exports: Vec<String>,
 }
 
@@ -35,29 +35,29 @@ pub enum Form {
 /// One import. Components import by one name, core modules by two.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Import {
-    /// The name, or of a core module's import the module.
+    /// The import's name or, in a core module, its module name.
     pub module: String,
     /// The second name of a core module's import.
     pub name: Option<String>,
 }
 
-/// Why a binary has no outline.
+/// Why a binary cannot be inspected.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum InspectError {
-    /// It does not begin as one.
+    /// It lacks the WebAssembly header.
     #[error("not a WebAssembly binary")]
     NotWasm,
-    /// It begins as one, and breaks off or goes wrong.
+    /// It has the header, but is truncated or malformed.
     #[error("corrupt WebAssembly binary: {0}")]
     Corrupt(String),
-    /// Compiling it could take too much.
+    /// It exceeds a compilation limit.
     #[error("{what} {found}; the limit is {limit}")]
     Limit {
-        /// What there is too much of.
+        /// The name of the limited quantity.
         what: &'static str,
-        /// How much there is.
+        /// The actual amount.
         found: usize,
-        /// How much there may be.
+        /// The maximum.
         limit: usize,
     },
 }
@@ -102,7 +102,7 @@ impl Outline {
             Payload::ComponentImportSection(section) => {
                 for import in section {
                     let import = import?;
-                    // A type that only equals another needs nothing from us.
+                    // A type import that only aliases another type needs nothing from the host.
                     if !matches!(import.ty, ComponentTypeRef::Type(TypeBounds::Eq(_))) {
                         self.imports.push(Import { module: import.name.name.to_owned(), name: None });
                     }

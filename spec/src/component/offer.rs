@@ -1,15 +1,15 @@
-//! The interfaces that nodes offer to components. The one list of them: a node's linker is tested against it.
+//! The interfaces that nodes provide to components. This is the only list; the node's linker is tested against it.
 
 /// The version of WASI 0.2 that is offered.
 pub const WASI_VERSION: &str = "0.2.12";
 /// The version of WASI 0.3 that is offered.
 pub const WASI3_VERSION: &str = "0.3.0";
 
-/// Interfaces of one version. Components made for an older patch of it run as well.
+/// Interfaces of one version. Components built for an older patch version run as well.
 pub struct Offer {
-    /// Its number.
+    /// The version number.
     pub version: &'static str,
-    /// Without versions.
+    /// Interface names, without versions.
     pub interfaces: &'static [&'static str],
 }
 
@@ -38,7 +38,7 @@ pub fn release_alias(name: &str) -> Option<String> {
     (interface.starts_with("wasi:") && !is_redesigned).then(|| format!("{interface}@{alias}"))
 }
 
-/// What a component may import.
+/// The interfaces that a component may import.
 pub const OFFERS: &[Offer] = &[
     Offer {
         version: WASI_VERSION,
@@ -146,17 +146,17 @@ pub const OFFERS: &[Offer] = &[
     Offer { version: "4.2.0", interfaces: &["spin:postgres/postgres"] },
 ];
 
-/// The annotation in which a node says what it offers, as [`offered`] spells it.
+/// The Node annotation that lists the node's interfaces, in the format of [`offered`].
 pub const OFFERED: &str = "isopod.dev/interfaces";
 
-/// What nodes of this version offer: `interface@version`, with commas between.
+/// The interfaces of nodes of this version, as comma-separated `interface@version`.
 pub fn offered() -> String {
     let named =
         |offer: &'static Offer| offer.interfaces.iter().map(|name| format!("{name}@{}", offer.version));
     OFFERS.iter().flat_map(named).collect::<Vec<_>>().join(",")
 }
 
-/// Whether a node of any version, which says that it has `offered`, can satisfy an import of this name.
+/// Whether a node of any version that advertises `offered` can satisfy an import of this name.
 pub fn is_among(import: &str, offered: &str) -> bool {
     let alias = release_alias(import);
     let import = alias.as_deref().unwrap_or(import);
@@ -170,7 +170,7 @@ pub fn is_offered(import: &str) -> bool {
     find(import).is_ok()
 }
 
-/// Whether an import of this name can be satisfied, and if not, what is nearest to it among what is offered.
+/// Checks that an import can be satisfied. The error holds the closest offered interface, if any.
 pub(super) fn find(import: &str) -> Result<(), Option<String>> {
     let alias = release_alias(import);
     let import = alias.as_deref().unwrap_or(import);
@@ -179,7 +179,7 @@ pub(super) fn find(import: &str) -> Result<(), Option<String>> {
     if OFFERS.iter().filter(named).any(|offer| compatible(version, offer.version)) {
         return Ok(());
     }
-    // Another version of the same, or a like name in the same package (a slip, or an older name).
+    // Suggest another version of the interface, or a similar name in the same package (a typo or an older name).
     let close = |offer: &&Offer| line(offer.version) == line(version);
     let same = OFFERS.iter().filter(named).find(close).or_else(|| OFFERS.iter().find(named));
     let nearest = same.map(|offer| (interface, offer.version)).or_else(|| {
@@ -192,7 +192,8 @@ pub(super) fn find(import: &str) -> Result<(), Option<String>> {
     Err(nearest.map(|(interface, version)| format!("{interface}@{version}")))
 }
 
-/// Before 1.0 the second number makes the difference; pre-releases promise nothing.
+/// Releases are compatible if they share the major version and, before 1.0, the minor one. Pre-releases must match
+/// exactly.
 fn compatible(wanted: &str, offered: &str) -> bool {
     let is_release = |version: &str| version.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     wanted == offered

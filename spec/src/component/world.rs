@@ -8,10 +8,10 @@ const PREVIEW1: &str = "wasi_snapshot_preview1";
 /// Its predecessor, which wasmtime also provides.
 const PREVIEW0: &str = "wasi_unstable";
 
-/// What a container is, by what its component exports.
+/// The kind of workload, determined by the component's exports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum World {
-    /// `wasi:http/incoming-handler` or `wasi:http/handler`: answers requests.
+    /// `wasi:http/incoming-handler` or `wasi:http/handler`: serves HTTP requests.
     Http,
     /// `wasi:cli/run`: a process with arguments and an exit code.
     Command,
@@ -20,14 +20,14 @@ pub enum World {
 /// An import that nodes do not offer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MissingImport {
-    /// As the component spells it; of a core module `module.name`.
+    /// The name as imported; `module.name` for a core module.
     pub name: String,
-    /// What comes nearest to it among what is offered.
+    /// The most similar offered interface.
     pub nearest: Option<String>,
 }
 
 impl MissingImport {
-    /// The import of a component by this name, unless it is offered.
+    /// `None` if a component import of this name is offered.
     pub fn of(import: &str) -> Option<Self> {
         let nearest = offer::find(import).err()?;
         Some(Self { name: import.to_owned(), nearest })
@@ -52,7 +52,7 @@ pub enum Preview {
     P3,
 }
 
-/// The entry point among these exports; with several, it serves rather than runs, and by the newest version:
+/// The entry point among these exports. HTTP is preferred to a command, and the newest version to older ones:
 /// toolchains for WASI 0.3 also export a stub for 0.2.
 pub fn of_exports<'a>(exports: impl Iterator<Item = &'a str>) -> Option<(World, Preview)> {
     let entry = |export: &str| {
@@ -90,7 +90,7 @@ pub fn is_spin_1(outline: &Outline) -> bool {
         && !outline.exports.iter().any(|name| name.starts_with("wasi:http/"))
 }
 
-/// The imports that nothing here satisfies, in the component's order.
+/// The imports that nodes cannot satisfy, in the component's order.
 pub fn missing_imports(outline: &Outline) -> Vec<MissingImport> {
     outline.imports.iter().filter_map(|import| missing(outline.form, import)).collect()
 }
@@ -98,7 +98,7 @@ pub fn missing_imports(outline: &Outline) -> Vec<MissingImport> {
 fn missing(form: Form, import: &Import) -> Option<MissingImport> {
     match (form, &import.name) {
         (Form::CoreModule, Some(name)) => {
-            // Modules that tools made for componentizing import by the names of component interfaces.
+            // Core modules that are built to be componentized import by component interface names.
             let known = [PREVIEW1, PREVIEW0].contains(&import.module.as_str())
                 || import.module.contains(':')
                 || import.module.starts_with(['$', '[']);
@@ -109,7 +109,7 @@ fn missing(form: Form, import: &Import) -> Option<MissingImport> {
     }
 }
 
-/// Names joined for a message, the first few and how many more.
+/// Joins the first few names for a message, followed by the count of the rest.
 pub fn listed(names: impl ExactSizeIterator<Item = impl std::fmt::Display>) -> String {
     const SHOWN: usize = 8;
     let more = names.len().saturating_sub(SHOWN);

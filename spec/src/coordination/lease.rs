@@ -1,4 +1,4 @@
-//! Lease: who holds something, and until when; heartbeats of nodes and election of leaders.
+//! Lease: a holder and an expiry time, used for node heartbeats and leader election.
 //!
 //! Rules: `pkg/apis/coordination/validation`, `pkg/registry/coordination/lease`.
 

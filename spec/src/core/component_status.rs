@@ -1,4 +1,4 @@
-//! ComponentStatus: whether a part of the control plane is well. Scripts that are older than `/readyz` ask for it.
+//! ComponentStatus: the health of a control plane component. Scripts that predate `/readyz` use it.
 //!
 //! Columns: `pkg/printers/internalversion`.
 
@@ -11,7 +11,7 @@ use crate::table::{Cell, Column};
 
 const HEALTHY: &str = "Healthy";
 
-/// The state of a part.
+/// Builds the status of a component.
 pub fn of(name: &str, is_healthy: bool) -> ComponentStatus {
     let (status, message, error) = match is_healthy {
         true => ("True", Some("ok"), None),

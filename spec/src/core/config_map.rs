@@ -11,7 +11,8 @@ use crate::meta;
 use crate::resource::{Declaration, Resource, Target};
 use crate::table::{Cell, Column, age};
 
-/// Keys and values of a ConfigMap or Secret together: what fits a log entry and a node's memory many times.
+/// Maximum total size of the keys and values of a ConfigMap or Secret. It fits easily in a log entry and in a node's
+/// memory.
 pub(crate) const DATA_MAX_BYTES: usize = 1024 * 1024;
 
 impl Resource for ConfigMap {
@@ -34,7 +35,7 @@ impl Resource for ConfigMap {
             size += value.0.len();
         }
         if size > DATA_MAX_BYTES {
-            // The whole object is at fault, so upstream names no field.
+            // The error concerns the whole object, so upstream names no field.
             errors.too_long(&Path::new(""), DATA_MAX_BYTES);
         }
     }
@@ -70,7 +71,7 @@ impl Resource for ConfigMap {
     }
 }
 
-/// A key becomes a file name.
+/// Validates a key, which becomes a file name.
 pub(crate) fn check_key(path: &Path<'_>, key: &str, errors: &mut FieldErrors) {
     for fault in meta::is_config_key(key).err().unwrap_or_default() {
         errors.invalid(&path.key(key), key, &fault);

@@ -7,7 +7,7 @@ use crate::field_error::Path;
 
 const SECCOMP: &str = r#"non-functional in v1.27+; use the "seccompProfile" field instead"#;
 
-/// By prefix.
+/// Deprecated annotations, by prefix.
 const ANNOTATIONS: [(&str, &str); 5] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",

@@ -1,7 +1,7 @@
-//! Endpoints: the older list of addresses behind a Service; EndpointSlice has taken its place.
+//! Endpoints: the addresses behind a Service, superseded by EndpointSlice.
 //!
-//! Rules: `pkg/apis/core/validation` (ValidateEndpoints). Addresses in the loopback range are allowed, other than
-//! upstream: pods of a cluster on one machine have them.
+//! Rules: `pkg/apis/core/validation` (ValidateEndpoints). Unlike upstream, loopback addresses are allowed, because the
+//! pods of a single-machine cluster use them.
 
 use k8s_openapi::api::core::v1::{EndpointPort, EndpointSubset, Endpoints};
 use k8s_openapi::jiff::Timestamp;

@@ -13,17 +13,17 @@ use crate::resource::{Declaration, NameRule, Resource};
 use crate::table::{Cell, Column, age};
 use crate::{meta, validation};
 
-/// Names the events of one recorder: the object's name and the time, as client-go does. Timestamps count by the second, so within
-/// a second only the names keep events in their order, in lists and in `kubectl describe`.
+/// Generates the names of one recorder's events from the object's name and the time, as client-go does. Timestamps have
+/// one-second resolution, so within a second only the names order events in lists and in `kubectl describe`.
 #[derive(Debug, Default)]
 pub struct Names {
     last: Timestamp,
-    /// Events of that same time so far: some clocks move by milliseconds.
+    /// Number of earlier events with the same time: some clocks have only millisecond resolution.
     ties: u32,
 }
 
 impl Names {
-    /// For something that happened `at` that time to the object of the name `about`.
+    /// The name for an event at time `at` on the object named `about`.
     pub fn next(&mut self, about: &str, at: Timestamp) -> String {
         self.ties = if at == self.last { self.ties.wrapping_add(1) } else { 0 };
         self.last = at;
@@ -47,11 +47,11 @@ impl Resource for Event {
     ];
 
     fn declaration() -> Declaration {
-        // Recorders name an event after its object, whose name may have a colon in it.
+        // Recorders name an event after its object, whose name may contain a colon.
         Declaration {
             create_on_update: true,
             name_rule: NameRule::PathSegment,
-            // As upstream: there are more of them than of anything else, they own nothing, and they go by their age.
+            // As upstream: events are the most numerous objects, own nothing, and expire by age.
             is_collected: false,
             ..Declaration::of::<Self>("event").short_names(&["ev"])
         }
@@ -63,14 +63,14 @@ impl Resource for Event {
         self.source.get_or_insert_default();
     }
 
-    /// An event lives where its object does; events of cluster-scoped objects live in `default`.
+    /// An event must be in its object's namespace; events of cluster-scoped objects are in `default`.
     fn validate(&self, errors: &mut FieldErrors) {
         let about = self.involved_object.namespace.as_deref().unwrap_or_default();
         let own = self.metadata.namespace.as_deref().unwrap_or_default();
         let fits = match (about, &self.event_time) {
             ("", None) => matches!(own, "" | "default"),
             (_, None) => own == about,
-            // Those of the newer form, which have a time, are freer in that, and have to say more.
+            // Events in the newer form, which have `eventTime`, have a looser namespace rule but more required fields.
             (_, Some(_)) => {
                 validate_newer(self, errors);
                 !about.is_empty() || matches!(own, "default" | "kube-system")
@@ -119,7 +119,7 @@ impl Resource for Event {
         ]
     }
 
-    /// The labels of both groups that serve events.
+    /// The field selector labels of both groups that serve events.
     fn field(&self, label: &str) -> Cow<'_, str> {
         let about = &self.involved_object;
         let value = match label {

@@ -1,4 +1,4 @@
-//! LimitRange: what containers of a namespace get and may ask for.
+//! LimitRange: default resources and resource bounds for the containers of a namespace.
 //!
 //! Rules: `pkg/apis/core/v1/defaults.go`, `pkg/apis/core/validation` (ValidateLimitRange).
 
@@ -42,7 +42,7 @@ impl Resource for LimitRange {
     }
 }
 
-/// A container gets what it may have at most, and asks for what it gets, unless the range says otherwise.
+/// For containers, the default limit defaults to the maximum, and the default request to the default limit.
 fn default_item(item: &mut LimitRangeItem) {
     let maps = [
         &mut item.max,
@@ -68,7 +68,7 @@ fn default_item(item: &mut LimitRangeItem) {
 
 fn validate_item(item: &LimitRangeItem, path: &Path<'_>, errors: &mut FieldErrors) {
     let known = &["Container", "PersistentVolumeClaim", "Pod"];
-    // One with a domain is for somebody else to heed.
+    // A domain-qualified type is for another controller to enforce.
     if !item.type_.contains('/') {
         validation::required_word(&path.child("type"), Some(&item.type_), known, errors);
     }
@@ -81,7 +81,7 @@ fn validate_item(item: &LimitRangeItem, path: &Path<'_>, errors: &mut FieldError
             }
         }
     }
-    // From the least to the greatest.
+    // In ascending order.
     let bounds = [
         ("min", "min", &item.min),
         ("defaultRequest", "default request", &item.default_request),

@@ -12,7 +12,7 @@ use crate::meta;
 use crate::resource::{Declaration, NameRule, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 
-/// The finalizer in `spec.finalizers` that holds a namespace until its content is gone.
+/// The finalizer in `spec.finalizers` that blocks deletion of a namespace until it is empty.
 pub const FINALIZER: &str = "kubernetes";
 
 /// The label by which selectors find a namespace by name.

@@ -15,10 +15,10 @@ use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 use crate::validation;
 
-/// Prefix of the labels whose rest is a role of the node.
+/// Prefix of the labels whose suffix is a role of the node.
 const ROLE_LABEL_PREFIX: &str = "node-role.kubernetes.io/";
 
-/// What a taint does to pods that do not tolerate it.
+/// The effects that a taint can have on pods that do not tolerate it.
 pub(crate) const TAINT_EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
 impl Resource for Node {
@@ -32,7 +32,7 @@ impl Resource for Node {
 
     fn set_defaults(&mut self) {
         let spec = self.spec.get_or_insert_default();
-        // The one range is the first of the list; where they differ it counts, as older clients know no other.
+        // `podCIDR` is the first of `podCIDRs`. If they differ, `podCIDR` wins, because older clients only set that.
         let first = spec.pod_cidrs.iter().flatten().next();
         match &spec.pod_cidr {
             Some(range) if first != Some(range) => spec.pod_cidrs = Some(vec![range.clone()]),
@@ -46,7 +46,7 @@ impl Resource for Node {
         amounts.flat_map(|list| list.values_mut()).for_each(quantity::canonicalize);
     }
 
-    /// A node that registers brings its status along, so a create keeps it.
+    /// Only updates separate spec and status: a create keeps the status, which a node sends when it registers.
     fn prepare_update(&mut self, old: &Self, target: Target) {
         match target {
             Target::Status => self.spec.clone_from(&old.spec),

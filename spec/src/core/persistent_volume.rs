@@ -17,7 +17,7 @@ use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 use crate::validation;
 
-/// Keeps a volume as long as a claim is bound to it.
+/// The finalizer that blocks deletion of a volume while a claim is bound to it.
 pub const PROTECTION: &str = "kubernetes.io/pv-protection";
 
 impl Resource for PersistentVolume {
@@ -133,7 +133,7 @@ impl Resource for PersistentVolume {
     }
 }
 
-/// Where the data is.
+/// Validates the volume source and the node affinity.
 fn validate_place(spec: &PersistentVolumeSpec, errors: &mut FieldErrors) {
     if source(spec) == PersistentVolumeSpec::default() {
         errors.required(&SPEC, "must specify a volume type");
@@ -153,7 +153,7 @@ fn validate_place(spec: &PersistentVolumeSpec, errors: &mut FieldErrors) {
     }
 }
 
-/// The spec without what says nothing of where the data is.
+/// The spec with only its volume source.
 fn source(spec: &PersistentVolumeSpec) -> PersistentVolumeSpec {
     PersistentVolumeSpec {
         access_modes: None,

@@ -1,4 +1,4 @@
-//! PersistentVolumeClaim: the wish for storage that outlives pods.
+//! PersistentVolumeClaim: a request for storage that outlives pods.
 //!
 //! Rules: `pkg/apis/core/v1/defaults.go`, `pkg/apis/core/validation` (ValidatePersistentVolumeClaim); columns:
 //! `pkg/printers/internalversion`.
@@ -16,7 +16,7 @@ use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 use crate::{defaults, meta, selector, validation};
 
-/// The ways to use a volume, and how tables write them.
+/// The access modes and their abbreviations in tables.
 const MODES: [(&str, &str); 4] = [
     ("ReadWriteOnce", "RWO"),
     ("ReadOnlyMany", "ROX"),
@@ -24,7 +24,7 @@ const MODES: [(&str, &str); 4] = [
     ("ReadWriteOncePod", "RWOP"),
 ];
 
-/// Access modes as a cell.
+/// Formats access modes for a table cell.
 pub(super) fn access_modes(modes: Option<&[String]>) -> String {
     let modes = modes.unwrap_or_default();
     let shown = MODES.iter().filter(|(mode, _)| modes.iter().any(|own| own == mode)).map(|(_, short)| *short);
@@ -49,10 +49,10 @@ pub(super) fn check_modes(modes: Option<&[String]>, spec: &Path<'_>, errors: &mu
     }
 }
 
-/// Keeps a claim as long as a pod uses it.
+/// The finalizer that blocks deletion of a claim while a pod uses it.
 pub const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
-/// Adds a finalizer that the object does not have yet.
+/// Adds a finalizer unless the object already has it.
 pub(super) fn protect(meta: &mut ObjectMeta, finalizer: &str) {
     let finalizers = meta.finalizers.get_or_insert_default();
     if !finalizers.iter().any(|own| own == finalizer) {
@@ -150,7 +150,7 @@ impl Resource for PersistentVolumeClaim {
     }
 }
 
-/// Fills the spec of a claim, or of those that are made from a template.
+/// Sets the defaults of a claim's or claim template's spec.
 pub(super) fn default_spec(spec: &mut PersistentVolumeClaimSpec) {
     defaults::text(&mut spec.volume_mode, "Filesystem");
     let resources = spec.resources.iter_mut();
@@ -158,7 +158,7 @@ pub(super) fn default_spec(spec: &mut PersistentVolumeClaimSpec) {
     amounts.flatten().for_each(|(_, amount)| quantity::canonicalize(amount));
 }
 
-/// Checks the same.
+/// Validates a claim's or claim template's spec.
 pub(crate) fn validate_spec(spec: &PersistentVolumeClaimSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     check_modes(spec.access_modes.as_deref(), path, errors);
     if let Some(chosen) = &spec.selector {
@@ -193,7 +193,7 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeClaimSpec, path: &Path<'_>, e
     }
 }
 
-/// The storage of a list of resources, which must have some.
+/// Validates the storage amount of a resource list, which is required.
 pub(super) fn check_size(size: Option<Amount>, list: &Path<'_>, errors: &mut FieldErrors) {
     match size {
         None => errors.required(&list.key("storage"), ""),
@@ -204,7 +204,7 @@ pub(super) fn check_size(size: Option<Amount>, list: &Path<'_>, errors: &mut Fie
     }
 }
 
-/// The old spec with what may be chosen once, by whoever binds the claim or gives it its class.
+/// The old spec with the new volume name and storage class, which can be set once while the claim is unbound.
 fn with_choices(
     was: &PersistentVolumeClaimSpec,
     new: &PersistentVolumeClaimSpec,
@@ -223,7 +223,7 @@ fn requested(spec: &PersistentVolumeClaimSpec) -> Option<Amount> {
     Amount::parse(&requests.get("storage")?.0).ok()
 }
 
-/// The spec without what may change.
+/// The spec without its mutable fields.
 fn fixed(spec: &PersistentVolumeClaimSpec) -> PersistentVolumeClaimSpec {
     PersistentVolumeClaimSpec { resources: None, volume_attributes_class_name: None, ..spec.clone() }
 }

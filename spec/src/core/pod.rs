@@ -41,17 +41,17 @@ pub(crate) use table::{container_names, images};
 pub(crate) use template::{default_template, template_warnings, validate_template};
 pub(super) use volumes::{host_path as validate_host_path, machine_path as validate_machine_path};
 
-/// How long a pod has to end when nothing else is said.
+/// The default termination grace period.
 pub const DEFAULT_GRACE_SECONDS: i64 = 30;
 
 const SPEC: Path<'_> = Path::new("spec");
 
-/// True when the pod has ended for good.
+/// True when the pod is in a terminal phase.
 pub fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// The pod's phase; empty before the server gave it one.
+/// The pod's phase; empty until the server sets one.
 pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
@@ -61,8 +61,8 @@ pub fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
     pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
 }
 
-/// The seconds a graceful delete gives: as asked, else as the pod says; none when nothing runs yet or any more.
-/// A negative number counts as one second, as upstream.
+/// The grace period of a delete: the requested one, else the pod's own; zero for an unscheduled or finished pod. A
+/// negative value counts as one second, as upstream.
 pub fn deletion_grace_seconds(pod: &Pod, asked: Option<i64>) -> i64 {
     let spec = pod.spec.as_ref();
     let unscheduled = spec.and_then(|spec| spec.node_name.as_deref()).unwrap_or_default().is_empty();
@@ -230,12 +230,12 @@ fn validate_annotations(pod: &Pod, errors: &mut FieldErrors) {
     annotations::validate(pod.metadata.annotations.as_ref(), &path.child("annotations"), errors);
 }
 
-/// True while something holds the pod back from scheduling.
+/// True while the pod has scheduling gates.
 pub fn is_gated(spec: &PodSpec) -> bool {
     spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty())
 }
 
-/// `podIP` and the first of `podIPs` say the same, whichever was written; where they differ, `podIP` counts.
+/// Keeps `podIP` and the first of `podIPs` equal, whichever was written. If they differ, `podIP` wins.
 fn agree_on_addresses(status: &mut PodStatus) {
     let ip = status.pod_ip.clone().filter(|ip| !ip.is_empty());
     match (ip, status.pod_ips.as_deref().unwrap_or_default()) {

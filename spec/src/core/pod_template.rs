@@ -1,4 +1,4 @@
-//! PodTemplate: a template that stands for itself.
+//! PodTemplate: a standalone pod template.
 //!
 //! Rules: `pkg/apis/core/validation` (ValidatePodTemplate); columns: `pkg/printers/internalversion`.
 

@@ -1,4 +1,4 @@
-//! ReplicationController: what ReplicaSets were before they had that name.
+//! ReplicationController: the predecessor of ReplicaSet.
 //!
 //! Rules: `pkg/apis/core/v1/defaults.go`, `pkg/apis/core/validation` (ValidateReplicationController),
 //! `pkg/registry/core/replicationcontroller`; columns: `pkg/printers/internalversion`.
@@ -35,7 +35,7 @@ impl Resource for ReplicationController {
         }
     }
 
-    /// Labels and selector are the template's labels where the author left them out.
+    /// The labels and the selector default to the template's labels.
     fn set_defaults(&mut self) {
         let spec = self.spec.get_or_insert_default();
         spec.replicas.get_or_insert(1);

@@ -1,4 +1,4 @@
-//! ResourceQuota: how much a namespace may hold.
+//! ResourceQuota: limits on a namespace's total resource usage.
 //!
 //! Rules: `pkg/apis/core/v1/defaults.go`, `pkg/apis/core/validation` (ValidateResourceQuota); columns:
 //! `pkg/printers/internalversion`.
@@ -13,7 +13,7 @@ use crate::quantity::{self, Amount};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 
-/// What is counted under a name without a domain, besides huge pages.
+/// The standard resource names that have no domain, apart from huge pages.
 const COUNTED: [&str; 19] = [
     "configmaps",
     "cpu",

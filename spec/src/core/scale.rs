@@ -1,4 +1,4 @@
-//! The scale subresource: how many replicas there should be and are.
+//! The scale subresource: desired and observed replica counts.
 //!
 //! <https://kubernetes.io/docs/reference/kubernetes-api/workload-resources/>; `kubectl scale` and autoscalers use it.
 
@@ -29,7 +29,7 @@ pub(crate) fn of(meta: &ObjectMeta, wanted: i32, observed: i32, selector: &Label
     }
 }
 
-/// The number of replicas a client asks for; fewer than none is Invalid.
+/// The requested number of replicas. A negative number is Invalid.
 pub fn wanted_replicas(scale: &Scale) -> Result<i32, Status> {
     let replicas = scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
     let mut errors = FieldErrors::new();

@@ -1,7 +1,7 @@
-//! Secret: configuration that is not for everyone's eyes.
+//! Secret: confidential configuration.
 //!
-//! Rules: <https://kubernetes.io/docs/concepts/configuration/secret/>, `pkg/apis/core/validation`
-//! (ValidateSecret, ValidateSecretUpdate).
+//! Rules: <https://kubernetes.io/docs/concepts/configuration/secret/>, `pkg/apis/core/validation` (ValidateSecret,
+//! ValidateSecretUpdate).
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::table::{Cell, Column, age};
 
 /// The type of Secrets that hold a token of a ServiceAccount.
 pub const ACCOUNT_TOKEN: &str = "kubernetes.io/service-account-token";
-/// The annotation that says of which one.
+/// The annotation that names the token's ServiceAccount.
 pub const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 
 const DATA: Path<'_> = Path::new("data");
@@ -32,7 +32,7 @@ impl Resource for Secret {
         Declaration::of::<Self>("secret")
     }
 
-    /// `stringData` is for writing only: it is folded into `data` and wins over it.
+    /// `stringData` is write-only: it is merged into `data` and takes precedence.
     fn set_defaults(&mut self) {
         if let Some(texts) = self.string_data.take().filter(|texts| !texts.is_empty()) {
             let data = self.data.get_or_insert_default();
@@ -90,7 +90,7 @@ impl Resource for Secret {
     }
 }
 
-/// The types that Kubernetes itself reads have keys that must be there.
+/// Checks the required keys of the built-in Secret types.
 fn check_type(secret: &Secret, errors: &mut FieldErrors) {
     match secret.type_.as_deref().unwrap_or_default() {
         ACCOUNT_TOKEN => {

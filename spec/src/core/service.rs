@@ -1,8 +1,8 @@
-//! Service: one name and address for the pods that a selector finds.
+//! Service: one name and address for the pods that match a selector.
 //!
 //! Rules: <https://kubernetes.io/docs/concepts/services-networking/service/>, `pkg/apis/core/validation`
-//! (ValidateService), `pkg/registry/core/service`. Cluster addresses and node ports are given out by the API
-//! server in the transaction that stores the Service; here only their shape is checked.
+//! (ValidateService), `pkg/registry/core/service`. The API server allocates cluster IPs and node ports in the
+//! transaction that stores the Service; only their syntax is checked here.
 
 use std::borrow::Cow;
 
@@ -34,7 +34,7 @@ pub fn expects_tls(app_protocol: &str) -> bool {
 /// The `clusterIP` of a Service without an address of its own.
 pub const HEADLESS: &str = "None";
 
-/// Seconds that a client stays with a pod when nothing else is said.
+/// The default session affinity timeout, in seconds.
 const CLIENT_AFFINITY_SECONDS: i32 = 10_800;
 
 /// How a Service is reached.
@@ -60,13 +60,13 @@ pub fn service_type(spec: &ServiceSpec) -> ServiceType {
     }
 }
 
-/// True when the Service asks for no address of its own.
+/// True for a Service with `clusterIP: None`.
 pub fn is_headless(spec: &ServiceSpec) -> bool {
     spec.cluster_ip.as_deref() == Some(HEADLESS)
         || spec.cluster_ips.as_ref().is_some_and(|ips| ips.first().is_some_and(|ip| ip == HEADLESS))
 }
 
-/// True when the Service must be given a cluster address that it does not have yet.
+/// True when the Service needs a cluster IP and has none yet.
 pub fn wants_cluster_ip(spec: &ServiceSpec) -> bool {
     service_type(spec) != ServiceType::ExternalName
         && spec.cluster_ip.as_deref().unwrap_or_default().is_empty()
@@ -90,7 +90,7 @@ fn is_external(spec: &ServiceSpec) -> bool {
     }
 }
 
-/// True when a load balancer has to find out which nodes have its pods.
+/// True when a load balancer needs health checks to find the nodes that have the Service's pods.
 fn is_checked_by_balancer(spec: &ServiceSpec) -> bool {
     service_type(spec) == ServiceType::LoadBalancer
         && spec.external_traffic_policy.as_deref() == Some("Local")
@@ -170,7 +170,7 @@ impl Resource for Service {
         }
     }
 
-    /// The fields that have no effect.
+    /// Warns of fields that have no effect.
     fn warnings(&self) -> Vec<String> {
         let Some(spec) = self.spec.as_ref() else { return Vec::new() };
         let has_external_ips = spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty());
@@ -205,7 +205,7 @@ impl Resource for Service {
     }
 }
 
-/// These come with the address and are no defaults: who writes the Service does not own them.
+/// IP families are assigned with the address and are not defaults, so the writer of the Service does not own them.
 fn give_families(spec: &mut ServiceSpec) {
     if service_type(spec) != ServiceType::ExternalName {
         defaults::text(&mut spec.ip_family_policy, "SingleStack");

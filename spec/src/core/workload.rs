@@ -1,5 +1,5 @@
-//! What the kinds that run pods of a template have in common: names, a selector, a template that fits it, a number of
-//! replicas, and a status that only `/status` writes.
+//! Code shared by the kinds that run pods from a template: names, a selector, a matching template, a replica count, and
+//! a status that only `/status` writes.
 //!
 //! Follows `pkg/apis/apps/validation` (ValidatePodTemplateSpecForReplicaSet and the status checks) and the strategies
 //! of `pkg/registry/apps`.
@@ -20,7 +20,7 @@ use crate::validation;
 pub(crate) const SPEC: Path<'_> = Path::new("spec");
 pub(crate) const STATUS: Path<'_> = Path::new("status");
 
-/// The names and abilities of a workload.
+/// The declaration of a workload kind.
 pub(crate) fn declaration<T>(singular: &str, short_names: &[&str], below: &[Subresource]) -> Declaration
 where
     T: ListableResource,
@@ -32,8 +32,8 @@ where
     }
 }
 
-/// Keeps what an update through `target` does not write: the spec when it writes the status, else the status.
-/// Both are pairs of new and old.
+/// Restores the part that an update through `target` does not write: the spec for a status update, else the status.
+/// Both arguments are `(new, old)` pairs.
 pub(crate) fn keep_unwritten<S: Clone, T: Clone>(target: Target, spec: (&mut S, &S), status: (&mut T, &T)) {
     match target {
         Target::Status => spec.0.clone_from(spec.1),
@@ -41,7 +41,7 @@ pub(crate) fn keep_unwritten<S: Clone, T: Clone>(target: Target, spec: (&mut S, 
     }
 }
 
-/// A selector stays as it was made: the pods that it finds are this object's.
+/// The selector is immutable, because it determines which pods the object owns.
 pub(crate) fn selector_stays(
     target: Target,
     new: Option<&LabelSelector>,
@@ -53,14 +53,15 @@ pub(crate) fn selector_stays(
     }
 }
 
-/// Numbers of the spec: none may be below zero.
+/// Checks that numeric spec fields are not negative.
 pub(crate) fn numbers<const N: usize>(fields: [(&str, Option<i32>); N], errors: &mut FieldErrors) {
     for (field, value) in fields {
         validation::nonnegative(&SPEC.child(field), value.map(i64::from), errors);
     }
 }
 
-/// Counts of pods in a status: none is below zero, and each of `parts` is a part of `replicas`, `available` of `ready`.
+/// Pod counts in a status. None may be negative, none of `parts` may exceed `replicas`, and `available` may not exceed
+/// `ready`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Counts<'a> {
     pub(crate) replicas: i32,
@@ -70,7 +71,7 @@ pub(crate) struct Counts<'a> {
 }
 
 impl Counts<'_> {
-    /// Says which count cannot be.
+    /// Reports the counts that are inconsistent.
     pub(crate) fn validate(&self, errors: &mut FieldErrors) {
         let fields = [("readyReplicas", self.ready), ("availableReplicas", self.available)];
         for (field, value) in [("replicas", Some(self.replicas))].iter().chain(self.parts).chain(&fields) {
@@ -88,7 +89,7 @@ impl Counts<'_> {
     }
 }
 
-/// A selector must select something, and the template's pods must be among it.
+/// The selector must not be empty, and must match the template's pods.
 pub(crate) fn selector_and_template(
     chosen: &LabelSelector,
     template: Option<&PodTemplateSpec>,
@@ -110,7 +111,7 @@ pub(crate) fn selector_and_template(
     }
 }
 
-/// The labels of the template must be among what the selector selects.
+/// The selector must match the template's labels.
 pub(crate) fn fits(
     chosen: &LabelSelector,
     template: &PodTemplateSpec,
@@ -126,7 +127,7 @@ pub(crate) fn fits(
     }
 }
 
-/// Pods that are replaced when they end must not end by themselves.
+/// The pods must run indefinitely: `restartPolicy: Always` and no deadline.
 fn lives_on(template: &PodTemplateSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let Some(spec) = &template.spec else { return };
     let path = path.child("spec");
@@ -139,19 +140,19 @@ fn lives_on(template: &PodTemplateSpec, path: &Path<'_>, errors: &mut FieldError
     }
 }
 
-/// What the template's author is warned of.
+/// Warnings about the template.
 pub(crate) fn warnings(template: Option<&PodTemplateSpec>) -> Vec<String> {
     template.map(|template| template_warnings(template, &SPEC.child("template"))).unwrap_or_default()
 }
 
-/// The columns, then those that tell of the template: [`template_columns`] and the selector.
+/// Appends [`template_columns`] and the selector column.
 pub(crate) fn columns(mut own: Vec<Column>) -> Vec<Column> {
     own.extend(template_columns());
     own.push(Column::text("Selector", "The pod selector.").wide());
     own
 }
 
-/// The columns of kinds that keep a number of pods alike.
+/// The columns of kinds that maintain a number of identical pods.
 pub(crate) fn replica_columns() -> Vec<Column> {
     columns(vec![
         Column::NAME,
@@ -162,7 +163,7 @@ pub(crate) fn replica_columns() -> Vec<Column> {
     ])
 }
 
-/// The own cells of [`replica_columns`]: wanted, there, ready.
+/// The cells of [`replica_columns`]. `counts` are desired, current and ready.
 pub(crate) fn replica_cells(meta: &ObjectMeta, counts: [Option<i32>; 3], now: Timestamp) -> Vec<Cell> {
     let counts = counts.map(|count| Cell::from(count.unwrap_or(0)));
     let mut cells = vec![Cell::from(meta.name.as_deref())];
@@ -171,7 +172,7 @@ pub(crate) fn replica_cells(meta: &ObjectMeta, counts: [Option<i32>; 3], now: Ti
     cells
 }
 
-/// The wide columns that tell of a template.
+/// The wide columns that describe a template.
 pub(crate) fn template_columns() -> [Column; 2] {
     [
         Column::text("Containers", "Names of the containers.").wide(),

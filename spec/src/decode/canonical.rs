@@ -1,8 +1,8 @@
-//! One spelling for each object of a built-in kind: the one that comes out of Kubernetes' Go types.
+//! The canonical JSON of built-in kinds: the form that Kubernetes' Go types produce.
 //!
-//! To them `readOnly: false`, `args: []` and no field at all are the same, and every Go client that reads an object and
-//! writes it back changes one into the other. Our types tell them apart, so such a write would roll a Deployment out or
-//! be refused as the change of an immutable field, unless both have become the same before they are decoded.
+//! In Go, `readOnly: false`, `args: []` and an absent field are the same, and a Go client that reads an object and
+//! writes it back changes one into the other. The Rust types distinguish them, so without normalization before decoding
+//! such a write would roll out a Deployment or be rejected as a change of an immutable field.
 
 use std::borrow::Cow;
 
@@ -10,8 +10,8 @@ use super::cursor::{Cursor, Fault, Start};
 use crate::quantity::Amount;
 use crate::schema::{Field, Form, MessageRef, Type};
 
-/// The JSON of an object without the empty values that Go leaves out, and with those that it always writes. What is
-/// not JSON is returned as it is: whoever decodes it says what is wrong.
+/// The JSON of an object without the empty values that Go omits, and with those that it always writes. Invalid JSON is
+/// returned unchanged, for the decoder to report.
 pub fn canonical<'j>(json: &'j [u8], root: MessageRef<'_>) -> Cow<'j, [u8]> {
     let Ok(text) = std::str::from_utf8(json) else { return Cow::Borrowed(json) };
     let mut writer = Writer { cursor: Cursor::new(text), out: String::with_capacity(text.len() + 64) };
@@ -28,7 +28,7 @@ struct Writer<'j> {
 impl Writer<'_> {
     fn object(&mut self, message: MessageRef<'_>, depth: usize) -> Result<(), Fault> {
         self.out.push('{');
-        // A bit for each field: no built-in message has half as many.
+        // One bit per field: no built-in message has more than 64.
         let (mut inside, mut written) = (self.cursor.enter(depth)?, 0_u128);
         while let Some(key) = self.cursor.key(&mut inside)? {
             let Some(position) = message.position(key.unescape().as_bytes()) else {
@@ -49,7 +49,7 @@ impl Writer<'_> {
             } else if written & 1 << position == 0 {
                 self.out.truncate(before_key);
             } else {
-                // Of a field that is there twice the last counts.
+                // For a duplicate field, the last value wins.
                 self.out.replace_range(before_value.., "null");
             }
         }
@@ -57,7 +57,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Ends an object, after the fields that are always there and were not written.
+    /// Closes an object, after adding the always-present fields that were not written.
     fn close(&mut self, message: MessageRef<'_>, written: u128) {
         for (position, field) in message.fields().iter().enumerate() {
             if field.always && written & 1 << position == 0 {
@@ -72,7 +72,7 @@ impl Writer<'_> {
         self.out.push('}');
     }
 
-    /// A value that has to be there, as an item of a list or map is: null stands for the empty one.
+    /// Writes a value that cannot be omitted, such as a list or map item. Null becomes the zero value.
     fn value(&mut self, within: MessageRef<'_>, kind: &Type, depth: usize) -> Result<(), Fault> {
         match (kind, self.cursor.start()?) {
             (_, Start::Null) => {
@@ -154,7 +154,7 @@ fn is_left_out(field: &Field, value: &str) -> bool {
     value == "null" || !(field.always || field.pointer || field.required) && value == zero(&field.kind)
 }
 
-/// In an object's own metadata, an empty list of managed fields is a request to keep none.
+/// In an object's own metadata, an empty `managedFields` list is a request to clear them.
 fn ends_accounting(field: &Field, value: &str) -> bool {
     value == "[]" && &*field.name == "managedFields"
 }

@@ -1,44 +1,44 @@
-//! A position in JSON text: reads one token at a time, allocates nothing, and says what is wrong in the words of
-//! Go's `encoding/json`.
+//! A JSON tokenizer: reads one token at a time, allocates nothing, and reports errors with the messages of Go's
+//! `encoding/json`.
 
 use std::borrow::Cow;
 
 use super::MAX_DEPTH;
 
-// Keys and strings are read inline, always: their results are copied otherwise, which takes half as long again for
-// a whole body (measured with a pod of 3 KB).
+// Keys and strings are always read inline. Otherwise their results are copied, which makes a whole body 50% slower
+// (measured with a pod of 3 KB).
 
-/// A place in JSON text. The text before it was valid.
+/// A position in JSON text. The text before it is valid.
 #[derive(Clone, Debug)]
 pub struct Cursor<'j> {
     text: &'j str,
     position: usize,
 }
 
-/// What is wrong with the text.
+/// A syntax error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
     position: usize,
     context: &'static str,
 }
 
-/// A JSON string as it stands in the text, without its quotes.
+/// A JSON string as written in the text, without its quotes.
 #[derive(Clone, Copy, Debug)]
 pub struct RawStr<'j> {
-    /// Between the quotes.
+    /// The text between the quotes.
     pub raw: &'j str,
     /// Whether `raw` holds a backslash.
     pub escaped: bool,
 }
 
-/// That the cursor is between the brackets of an array or object.
+/// The parser state inside an array or object.
 #[derive(Clone, Copy, Debug)]
 pub struct Inside {
-    /// Nothing was read there yet.
+    /// No member has been read yet.
     first: bool,
 }
 
-/// What a value is, told by its first character.
+/// The type of a value, determined by its first character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
     /// `{`
@@ -56,7 +56,7 @@ pub enum Start {
 }
 
 impl Start {
-    /// What Go calls such a value.
+    /// Go's name for this type.
     pub fn word(self) -> &'static str {
         match self {
             Start::Object => "object",
@@ -70,7 +70,7 @@ impl Start {
 }
 
 impl Inside {
-    /// In an object or array of which a part was read before the cursor's text begins.
+    /// The state inside an object or array whose first members precede the cursor's text.
     pub(crate) fn going_on() -> Inside {
         Inside { first: false }
     }
@@ -100,7 +100,7 @@ impl<'j> Cursor<'j> {
         Err(Fault { position: self.position, context })
     }
 
-    /// Goes to the next value and says what it is.
+    /// Advances to the next value and returns its type.
     #[inline]
     pub fn start(&mut self) -> Result<Start, Fault> {
         self.skip_space();
@@ -115,7 +115,7 @@ impl<'j> Cursor<'j> {
         }
     }
 
-    /// Goes into the array or object at the cursor, which has `depth` others around it.
+    /// Enters the array or object at the cursor, which is nested in `depth` others.
     ///
     /// # Errors
     /// It would nest too deep.
@@ -159,7 +159,7 @@ impl<'j> Cursor<'j> {
         Ok(Some(key))
     }
 
-    /// Goes to the next item of an array (true) or past its end (false).
+    /// Advances to the next item of an array (true) or past its end (false).
     ///
     /// # Errors
     /// The array is not well formed here.
@@ -204,7 +204,7 @@ impl<'j> Cursor<'j> {
         }
     }
 
-    /// Goes to the next quote, backslash, control character or the end, eight bytes at a time.
+    /// Advances to the next quote, backslash, control character or the end, eight bytes at a time.
     #[inline(always)]
     fn skip_plain(&mut self) {
         const ONES: u64 = u64::from_ne_bytes([1; 8]);
@@ -347,12 +347,12 @@ impl<'j> Cursor<'j> {
         self.position
     }
 
-    /// The text read since `earlier`, which was at a place before this.
+    /// The text read since `earlier`, a previous position of this cursor.
     pub fn since(&self, earlier: &Cursor<'j>) -> &'j str {
         self.text[earlier.position..self.position].trim_ascii()
     }
 
-    /// A fault in Go's words.
+    /// Go's error message for a fault.
     pub fn describe(&self, fault: Fault) -> String {
         match self.text.as_bytes().get(fault.position) {
             None => "unexpected end of JSON input".to_owned(),
@@ -366,7 +366,7 @@ impl<'j> Cursor<'j> {
 }
 
 impl<'j> RawStr<'j> {
-    /// The string that the text stands for. Half a surrogate pair becomes U+FFFD, as in Go.
+    /// The unescaped string. An unpaired surrogate becomes U+FFFD, as in Go.
     pub fn unescape(self) -> Cow<'j, str> {
         if !self.escaped {
             return Cow::Borrowed(self.raw);

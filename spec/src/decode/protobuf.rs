@@ -1,8 +1,8 @@
-//! Kubernetes' protobuf bodies to JSON: the envelope, then one generic reader over the schema table.
+//! Converts Kubernetes' protobuf bodies to JSON: the envelope, then one generic reader driven by the schema table.
 //!
-//! Client libraries in Go send the built-in kinds this way. Nothing here knows a kind: tags, names and types come
-//! from the table, tags that it lacks are skipped. The JSON is what the same client would have sent as JSON: the
-//! wire holds every plain field, zero or not, so zeros are left out where Go's JSON leaves them out.
+//! Go client libraries send the built-in kinds this way. No code here is specific to a kind: tags, names and types come
+//! from the table, and unknown tags are skipped. The result is what the same client would have sent as JSON. The wire
+//! format includes every plain field even if it is zero, so zeros are omitted where Go's JSON omits them.
 
 mod special;
 #[cfg(test)]
@@ -16,20 +16,20 @@ use super::{DecodeError, MAX_DEPTH};
 use crate::schema::{self, Field, Form, MessageRef, Type, Wire};
 use wire::{Reader, Value};
 
-/// What every body begins with.
+/// The prefix of every body.
 const MAGIC: &[u8] = b"k8s\0";
 
-/// The JSON may grow to this many times the body, and some more for small ones. Names make JSON longer, two or three
-/// times in practice; a body made to grow is refused.
+/// The JSON may be this many times the size of the body, plus an allowance for small bodies. Field names make it two or
+/// three times longer in practice; a body that expands more than the limit is rejected.
 const MAX_GROWTH: usize = 8;
 const FREE_GROWTH_BYTES: usize = 64 << 10;
 
-/// An object that came as protobuf.
+/// An object decoded from protobuf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decoded {
-    /// As the envelope says, such as `apps/v1`.
+    /// From the envelope, such as `apps/v1`.
     pub api_version: String,
-    /// As the envelope says.
+    /// From the envelope.
     pub kind: String,
     /// The object, with `apiVersion` and `kind`.
     pub json: Vec<u8>,
@@ -107,9 +107,9 @@ struct TypeMeta<'t> {
     kind: &'t str,
 }
 
-/// One value of a field, where the wire has it.
+/// One occurrence of a field on the wire.
 struct Occurrence<'b> {
-    /// Of the field, in the message's fields.
+    /// Index of the field in the message's fields.
     position: usize,
     value: Value<'b>,
 }
@@ -117,7 +117,7 @@ struct Occurrence<'b> {
 /// Writes JSON while it reads messages.
 struct Writer {
     json: Vec<u8>,
-    /// The JSON may not get longer.
+    /// Maximum length of the JSON.
     limit: usize,
 }
 
@@ -139,8 +139,8 @@ impl Writer {
         Ok(())
     }
 
-    /// A message as a JSON value: that of the field `name`, put together from `parts`. `depth` counts the arrays and
-    /// objects around it.
+    /// Writes the message of the field `name`, merged from `parts`, as a JSON value. `depth` counts the enclosing
+    /// arrays and objects.
     fn message<'b>(
         &mut self,
         message: MessageRef<'_>,
@@ -164,8 +164,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The fields that occurred, without the braces around them. The wire may have them in any order, and the parts
-    /// of a list apart from each other.
+    /// Writes the fields that occurred, without the enclosing braces. On the wire they may be in any order, and the
+    /// items of a list need not be adjacent.
     fn fields(
         &mut self,
         message: MessageRef<'_>,
@@ -212,7 +212,7 @@ impl Writer {
                 self.map(message, field, values, found, depth)?;
                 Ok(true)
             }
-            // A message that occurs again adds to what was there.
+            // Repeated occurrences of a message are merged.
             Type::Message(id) => {
                 self.message(message.get(*id), &field.name, found.iter().map(|found| found.value), depth)?;
                 Ok(true)
@@ -227,7 +227,7 @@ impl Writer {
         }
     }
 
-    /// One value; false if it is an absent one (a zero time, an empty raw value), for which nothing was written.
+    /// Writes one value. Returns false and writes nothing if it is absent (a zero time, an empty raw value).
     fn value(
         &mut self,
         message: MessageRef<'_>,
@@ -259,7 +259,7 @@ impl Writer {
                 Some(json) => self.raw(json, depth)?,
                 None => return Ok(false),
             },
-            // Only as the value of a map: a message around the items.
+            // Occurs only as a map value, where a message wraps the items.
             Type::List(items) => {
                 let mut found = Vec::new();
                 let mut reader = Reader::new(value.bytes(name)?);
@@ -303,7 +303,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Entries are messages of a key and a value; one that comes again replaces the earlier.
+    /// Map entries are key-value messages. A later entry replaces an earlier one with the same key.
     fn map(
         &mut self,
         message: MessageRef<'_>,
@@ -341,7 +341,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The value of the field that is set: a list or an object before a boolean, which is always there.
+    /// Writes the field that is set. A list or an object takes precedence over the boolean, which is always on the
+    /// wire.
     fn union(
         &mut self,
         union: MessageRef<'_>,
@@ -383,7 +384,7 @@ impl Writer {
         self.string(&base64::engine::general_purpose::STANDARD.encode(bytes));
     }
 
-    /// JSON inside the message, which must be JSON.
+    /// Validates and copies JSON that is embedded in the message.
     fn raw(&mut self, json: &[u8], depth: usize) -> Result<(), DecodeError> {
         let text = std::str::from_utf8(json).map_err(|_| DecodeError::protobuf("raw JSON is not UTF-8"))?;
         let mut cursor = Cursor::new(text);
@@ -396,7 +397,7 @@ impl Writer {
     }
 }
 
-/// Finds the fields of a message, as fields of `outer`: the message itself, or the one that takes it in.
+/// Collects the fields of `message` as fields of `outer`, which is the message itself or the one that inlines it.
 fn occurrences<'b>(
     outer: MessageRef<'_>,
     message: MessageRef<'_>,

@@ -1,7 +1,7 @@
-//! Strict validation of a JSON body against the schema table: unknown fields, duplicate fields, and values of the
-//! wrong type. One pass over the bytes, no tree, no allocation unless there is something to report.
+//! Strict validation of a JSON body against the schema table: unknown fields, duplicate fields, and values of the wrong
+//! type. One pass over the bytes, no tree, no allocation unless there is something to report.
 //!
-//! This runs on every create and update, before the body becomes a typed object, which ignores what it does not know.
+//! This runs on every create and update, before the body is decoded into a typed object, which ignores unknown fields.
 
 mod path;
 mod scalar;
@@ -21,21 +21,21 @@ use scalar::Mismatch;
 /// No more findings than this are kept, as upstream.
 const MAX_FINDINGS: usize = 100;
 
-/// What a body says that its type does not.
+/// The result of strict validation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
     /// The body's own `apiVersion`.
     pub api_version: Option<String>,
     /// The body's own `kind`.
     pub kind: Option<String>,
-    /// In the order of the body, each once, at most a hundred.
+    /// Unknown and duplicate fields in body order, each once, at most 100.
     pub fields: Vec<Finding>,
-    /// The body to go on with instead, if it has line breaks in base64 values: YAML block scalars make them,
-    /// upstream ignores them, and the types' decoder does not.
+    /// A replacement body, if base64 values contain line breaks. YAML block scalars produce them and upstream ignores
+    /// them, but the typed decoder does not.
     pub repaired: Option<Vec<u8>>,
 }
 
-/// One field that should not be there. Its path is as Kubernetes words it: `spec.containers[0].foo`.
+/// An unknown or duplicate field. Its path is in Kubernetes' notation: `spec.containers[0].foo`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Finding {
     /// The type has no field of this name.
@@ -69,8 +69,7 @@ impl Findings {
 /// Checks a JSON object against its type.
 ///
 /// # Errors
-/// [`DecodeError::Json`] if it is not a JSON object; [`DecodeError::Type`] for the first value that has not the type
-/// of its field.
+/// [`DecodeError::Json`] if it is not a JSON object; [`DecodeError::Type`] for the first value of the wrong type.
 pub fn strict_check(json: &[u8], root: MessageRef<'_>) -> Result<Findings, DecodeError> {
     let text = std::str::from_utf8(json).map_err(|_| DecodeError::Json("invalid UTF-8".to_owned()))?;
     let mut check = Check::new(text);
@@ -103,9 +102,9 @@ const TYPE_META: &str =
 struct Check<'j> {
     cursor: Cursor<'j>,
     findings: Findings,
-    /// The first value of a wrong type. Reading goes on after it, since a fault in the syntax goes before.
+    /// The first value of a wrong type. Reading continues after it, because a syntax error takes precedence.
     mismatch: Option<DecodeError>,
-    /// Where base64 values with line breaks in them stand in the text.
+    /// The byte ranges of base64 values that contain line breaks.
     broken: Vec<Range<usize>>,
 }
 
@@ -153,7 +152,7 @@ impl<'j> Check<'j> {
         Ok(())
     }
 
-    /// Keeps what the body says of its own kind.
+    /// Records the body's `apiVersion` or `kind`.
     fn note_type_meta(&mut self, name: &str, value: &str) {
         let kept = match name {
             "apiVersion" => &mut self.findings.api_version,
@@ -251,7 +250,7 @@ impl<'j> Check<'j> {
         Ok(())
     }
 
-    /// A value that may have one of several forms: checked as the form that begins as it does, if there is one.
+    /// Checks a union value against the alternative that matches its JSON type, if there is one.
     fn union(
         &mut self,
         place: Place<'_>,
@@ -302,7 +301,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// False if the position was there already.
+    /// Returns false if the position was already seen.
     fn insert(&mut self, position: usize) -> bool {
         if position < 128 {
             let before = self.first;
@@ -317,7 +316,7 @@ impl Seen {
     }
 }
 
-/// The keys of a map: compared one by one while they are few.
+/// The keys of a map, searched linearly while there are few.
 #[derive(Default)]
 struct Keys<'j> {
     few: Vec<Cow<'j, str>>,
@@ -325,7 +324,7 @@ struct Keys<'j> {
 }
 
 impl<'j> Keys<'j> {
-    /// False if the key was there already.
+    /// Returns false if the key was already seen.
     fn insert(&mut self, key: Cow<'j, str>) -> bool {
         const FEW: usize = 12;
         if self.few.len() < FEW {

@@ -60,7 +60,7 @@ pub fn documents(file: &[u8]) -> Result<Vec<Value>, DecodeError> {
     {
         return Ok(objects);
     }
-    // kubectl ends every line, which shows in a block scalar at the end of the file.
+    // kubectl terminates the last line, which affects a block scalar at the end of the file.
     let text = if text.ends_with('\n') { Cow::Borrowed(text) } else { Cow::Owned(format!("{text}\n")) };
     let parse = |(line, json): (usize, Vec<u8>)| serde_json::from_slice(&json).map_err(|e| error_at(line, e));
     convert(&text)?.into_iter().map(parse).collect()
@@ -118,7 +118,7 @@ enum Failure {
 
 struct Converter<'t> {
     parser: Parser<'t, StrInput<'t>>,
-    /// Of the latest event.
+    /// The line of the latest event.
     line: usize,
     json: Vec<u8>,
     /// The JSON of each complete anchored node, and how deep it nests.

@@ -1,7 +1,7 @@
-//! EndpointSlice: addresses that answer for a Service, at most a thousand to a slice.
+//! EndpointSlice: the addresses that serve a Service, at most 1,000 per slice.
 //!
-//! Rules: `pkg/apis/discovery/validation`, `pkg/registry/discovery/endpointslice`. Addresses in the loopback range
-//! are allowed, other than upstream: pods of a cluster on one machine have them.
+//! Rules: `pkg/apis/discovery/validation`, `pkg/registry/discovery/endpointslice`. Unlike upstream, loopback addresses
+//! are allowed, because the pods of a single-machine cluster use them.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

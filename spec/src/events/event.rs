@@ -23,7 +23,7 @@ const SELECTABLE: [&str; 10] = [
     "type",
 ];
 
-/// The kind; its objects are those of the core group's.
+/// The kind. Its objects are stored as core Events.
 pub(crate) fn kind() -> Kind {
     let declaration = Declaration {
         create_on_update: true,
@@ -49,7 +49,7 @@ impl Codec for View {
     }
 
     fn served(&self, stored: &[u8]) -> Option<Vec<u8>> {
-        // What cannot be read here was written by a newer version; its own field names are the best there is.
+        // An object that cannot be decoded was written by a newer release, and is served unconverted.
         let event: CoreEvent = from_json(stored).ok()?;
         Some(encode_stored(&from_core(event)))
     }

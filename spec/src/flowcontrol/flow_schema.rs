@@ -18,7 +18,7 @@ use crate::validation;
 
 const PRECEDENCE_DEFAULT: i32 = 1000;
 const PRECEDENCE_MAX: i64 = 10_000;
-/// Stands for all there are, and then stands alone.
+/// The wildcard, which must be the only item of its list.
 const ALL: &str = "*";
 
 impl Resource for FlowSchema {
@@ -122,7 +122,7 @@ fn validate_rule(path: &Path<'_>, rule: &PolicyRulesWithSubjects, errors: &mut F
     }
 }
 
-/// The field that `kind` names must be there, and no other.
+/// The field that `kind` names must be set, and no other.
 fn validate_subject(path: &Path<'_>, subject: &Subject, errors: &mut FieldErrors) {
     let fields = [
         ("Group", "group", subject.group.as_ref().map(|own| own.name.as_str())),
@@ -165,7 +165,7 @@ fn validate_paths(path: &Path<'_>, rule: &NonResourcePolicyRule, errors: &mut Fi
     some(&path.child("nonResourceURLs"), &rule.non_resource_urls, errors);
 }
 
-/// At least one value.
+/// Requires at least one value.
 fn some(path: &Path<'_>, values: &[String], errors: &mut FieldErrors) {
     if values.is_empty() {
         errors.required(path, "must contain at least one value");

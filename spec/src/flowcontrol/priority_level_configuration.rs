@@ -1,4 +1,4 @@
-//! PriorityLevelConfiguration: how many requests of a level are worked on at once.
+//! PriorityLevelConfiguration: the concurrency of a priority level.
 //!
 //! Rules: `pkg/apis/flowcontrol/v1/defaults.go`, `pkg/apis/flowcontrol/validation`
 //! (ValidatePriorityLevelConfiguration); columns: `pkg/printers/internalversion`.
@@ -24,7 +24,7 @@ const SHARES_DEFAULT: i32 = 30;
 const QUEUES_DEFAULT: i32 = 64;
 const HAND_SIZE_DEFAULT: i32 = 8;
 const QUEUE_LENGTH_DEFAULT: i32 = 50;
-/// More queues than this share nothing out more fairly.
+/// More queues than this do not improve fairness.
 const QUEUES_MAX: i64 = 10_000_000;
 
 impl Resource for PriorityLevelConfiguration {

@@ -1,7 +1,7 @@
-//! Which fields differ between two states of an object, and which fields an applied configuration names.
+//! Computes the fields that differ between two states of an object, and the fields that an applied configuration sets.
 //!
-//! The rules are those of structured-merge-diff: a field that was absent is added with all it holds; an object or
-//! list that was there is compared part by part; what is owned as one piece is compared as one.
+//! The rules are those of structured-merge-diff: a field that was absent is added with all its content; an existing
+//! object or list is compared member by member; an atomic value is compared as a whole.
 
 use std::collections::HashSet;
 
@@ -12,12 +12,12 @@ use super::shape::{Item, ItemError, Shape};
 use super::walk::{Side, walk};
 use crate::decode::cursor::Start;
 
-/// What one write changes.
+/// The changes of one write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     /// Fields that are new or have another value.
     pub(crate) written: FieldSet,
-    /// Fields that are gone.
+    /// Fields that were removed.
     pub(crate) removed: FieldSet,
 }
 
@@ -35,7 +35,7 @@ struct Difference {
     removed: Node,
 }
 
-/// The nodes of a level, gathered in any order.
+/// The nodes of one level, collected in any order.
 #[derive(Default)]
 struct Level {
     written: Vec<(Element, Node)>,
@@ -58,18 +58,18 @@ impl Level {
     }
 }
 
-/// Every field of an object, as the one who made it owns them.
+/// Every field of an object, as its creator owns them.
 pub(crate) fn whole_object(text: &str, shape: Shape<'_>) -> FieldSet {
     whole(text, shape).children
 }
 
-/// What differs between two states of an object.
+/// The changes between two states of an object.
 pub(crate) fn compare(old: &str, new: &str, shape: Shape<'_>) -> Changes {
     let Difference { written, removed } = step(old, new, shape);
     Changes { written: written.children, removed: removed.children }
 }
 
-/// A value that is not in the other state: it and everything in it.
+/// The node for a value that the other state lacks: the value and all its content.
 fn whole(text: &str, shape: Shape<'_>) -> Node {
     if is_void(text) {
         return Node::leaf();
@@ -92,7 +92,7 @@ fn whole_items(items: &mut [Item<'_>], shape: Shape<'_>) -> FieldSet {
     FieldSet::of(nodes.collect())
 }
 
-/// Of items that cannot be told apart nobody owns a part.
+/// Items with duplicate keys have no separately owned fields.
 fn whole_item(items: &[Item<'_>], shape: Shape<'_>) -> Node {
     match items {
         [item] => whole(item.value, shape),
@@ -100,7 +100,7 @@ fn whole_item(items: &[Item<'_>], shape: Shape<'_>) -> Node {
     }
 }
 
-/// The items sorted by what tells them apart; those that nothing does come together.
+/// Sorts the items by key, and groups those with equal keys.
 pub(super) fn same_items<'a, 'j>(items: &'a mut [Item<'j>]) -> impl Iterator<Item = &'a [Item<'j>]> {
     items.sort_by(|a, b| a.element.cmp(&b.element));
     items.chunk_by(|a, b| a.element == b.element)
@@ -126,7 +126,7 @@ fn step(old: &str, new: &str, shape: Shape<'_>) -> Difference {
     piece(old, new)
 }
 
-/// A value that is owned as one.
+/// Compares an atomic value.
 fn piece(old: &str, new: &str) -> Difference {
     let written = if same(old, new) { Node::default() } else { Node::leaf() };
     Difference { written, removed: Node::default() }
@@ -196,33 +196,33 @@ fn step_item(old: &[Item<'_>], new: &[Item<'_>], shape: Shape<'_>) -> Difference
 /// A configuration that cannot be applied, and the path at which it is wrong.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ConfigError {
-    /// A list whose items cannot be told apart.
+    /// A list whose items cannot be identified.
     #[error("{path}: {source}")]
     Item {
-        /// The list.
+        /// The path of the list.
         path: String,
-        /// What is wrong with it.
+        /// The cause.
         source: ItemError,
     },
-    /// Two items that are the same one.
+    /// Two items have the same key.
     #[error("{path}: duplicate entries for key {key}")]
     Duplicate {
-        /// The list.
+        /// The path of the list.
         path: String,
-        /// The item.
+        /// The duplicate key.
         key: String,
     },
 }
 
-/// The fields that an applied configuration names.
+/// The fields that an applied configuration sets.
 ///
 /// # Errors
-/// A list has items that cannot be told apart.
+/// A list has items that cannot be identified.
 pub(crate) fn named_fields(config: &str, shape: Shape<'_>) -> Result<FieldSet, ConfigError> {
     named(config, shape, &mut String::new()).map(|node| node.children)
 }
 
-/// Other than in [`whole`], a field with members or items below it is not named itself: it is there because they are.
+/// Unlike in [`whole`], a field that has members or items is not itself in the set: it is only their parent.
 fn named(text: &str, shape: Shape<'_>, path: &mut String) -> Result<Node, ConfigError> {
     let below = match (shape.has_members(text), shape.has_items(), start(text)) {
         (_, _, Start::Null) | (false, false, _) => return Ok(Node::leaf()),

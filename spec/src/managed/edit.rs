@@ -1,6 +1,6 @@
-//! Changing `FieldsV1` as text: what a change does not touch is copied as it stands and never becomes a set.
+//! Edits `FieldsV1` as text: untouched parts are copied verbatim and never parsed into a set.
 //!
-//! A pod's maker owns some thirty fields, and an update mostly touches one of them.
+//! A pod's creator owns about thirty fields, and an update usually touches one of them.
 
 use super::element::Element;
 use super::level::members;
@@ -8,9 +8,8 @@ use super::set::{FieldSet, Node};
 use super::text::SELF;
 use super::walk::{Side, walk};
 
-/// The set that `fields` is the text of, without the members of `taken` and with those of `added`. As
-/// [`FieldSet::difference`] and then [`FieldSet::union`] make it. `None` when the text is none that [`FieldSet::write`]
-/// wrote.
+/// Removes `taken` from the serialized set `fields` and adds `added`, like [`FieldSet::difference`] followed by
+/// [`FieldSet::union`]. `None` if the text was not written by [`FieldSet::write`].
 pub(super) fn edit(fields: &str, taken: &FieldSet, added: &FieldSet) -> Option<String> {
     let mut out = Vec::with_capacity(fields.len() + 64);
     out.push(b'{');
@@ -19,7 +18,7 @@ pub(super) fn edit(fields: &str, taken: &FieldSet, added: &FieldSet) -> Option<S
     String::from_utf8(out).ok()
 }
 
-/// Appends the nodes of a level, and says whether its text is that of a member.
+/// Appends the nodes of one level. Returns whether its text marks it as a member.
 fn nodes(text: &str, taken: &FieldSet, added: &FieldSet, out: &mut Vec<u8>) -> Option<bool> {
     let (mut own, mut names_itself) = (Vec::new(), false);
     for member in members(text) {
@@ -59,7 +58,7 @@ fn nodes(text: &str, taken: &FieldSet, added: &FieldSet, out: &mut Vec<u8>) -> O
     is_read.then_some(is_member)
 }
 
-/// Appends what is left of a node, and says whether anything is.
+/// Appends the remainder of a node. Returns whether anything remains.
 fn node(text: Option<&str>, taken: Option<&Node>, added: Option<&Node>, out: &mut Vec<u8>) -> Option<bool> {
     static NOTHING: Node = Node { member: false, children: FieldSet::empty() };
     if let (Some(text), None, None) = (text, taken, added) {
@@ -79,5 +78,5 @@ fn node(text: Option<&str>, taken: Option<&Node>, added: Option<&Node>, out: &mu
     Some(is_member || holds_some)
 }
 
-/// How a node that holds others says that it is a member itself.
+/// Marks a node with children as a member itself.
 const ITSELF: &[u8] = b"\".\":{},";

@@ -1,4 +1,4 @@
-//! One step of a field's path, and its two spellings: that of `FieldsV1` and that of messages.
+//! One element of a field's path, and its two notations: `FieldsV1` and error messages.
 
 use std::fmt::Write as _;
 
@@ -14,12 +14,12 @@ pub enum Element {
     Key(Box<str>),
     /// The item of a set that is this scalar, as JSON: `v:"finalizer"`.
     Value(Box<str>),
-    /// The item at a position: `i:0`. Nothing here makes one; clients may have.
+    /// The item at a position: `i:0`. Never generated here, but clients may send it.
     Index(u32),
 }
 
 impl Element {
-    /// The element that a name of `FieldsV1` means; `None` when it is none.
+    /// Parses a `FieldsV1` key; `None` if it is invalid.
     pub fn read(text: &str) -> Option<Element> {
         let (kind, rest) = text.split_once(':')?;
         match kind {
@@ -31,8 +31,8 @@ impl Element {
         }
     }
 
-    /// The same in the one spelling that sets are compared in; `None` when its JSON is none. What this program
-    /// wrote is canonical already.
+    /// The canonical form, in which sets are compared; `None` if its JSON is invalid. Elements that this program wrote
+    /// are already canonical.
     pub fn canonical(self) -> Option<Element> {
         match self {
             Element::Key(text) => {
@@ -47,7 +47,7 @@ impl Element {
         }
     }
 
-    /// Appends the name that `FieldsV1` has for it, as a JSON string.
+    /// Appends its `FieldsV1` key as a JSON string.
     pub fn write_json(&self, out: &mut Vec<u8>) {
         let (kind, text) = match self {
             Element::Field(name) => (b"\"f:", &**name),
@@ -66,7 +66,7 @@ impl Element {
         write_name(b"\"f:", name, out);
     }
 
-    /// Appends it as a part of a path that people read: `.image`, `[name="app"]`, `[="finalizer"]`.
+    /// Appends it to a human-readable path: `.image`, `[name="app"]`, `[="finalizer"]`.
     pub fn write_path(&self, path: &mut String) {
         let written = match self {
             Element::Field(name) => write!(path, ".{name}"),
@@ -82,7 +82,7 @@ impl Element {
     }
 }
 
-/// `kind` begins the name with its quote.
+/// `kind` is the key's prefix, including the opening quote.
 fn write_name(kind: &[u8], text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(kind);
     let is_plain = !text.bytes().any(|byte| byte < 0x20 || byte == b'"' || byte == b'\\');

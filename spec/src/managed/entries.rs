@@ -12,14 +12,14 @@ use crate::decode::cursor::{Cursor, Start};
 /// How a manager came to own its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// By server-side apply: it says which fields it wants.
+    /// By server-side apply: it owns the fields of its configuration.
     Apply,
     /// By any other write: it owns what it changed.
     Update,
 }
 
 impl Operation {
-    /// The word in the entry.
+    /// The value of the entry's `operation` field.
     pub fn as_str(self) -> &'static str {
         match self {
             Operation::Apply => "Apply",
@@ -28,25 +28,25 @@ impl Operation {
     }
 }
 
-/// The fields that one manager owns: a set, or the text of one.
+/// The fields that one manager owns, as a set or as its JSON text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<F = FieldSet> {
-    /// Who.
+    /// The manager's name.
     pub manager: String,
-    /// How.
+    /// How it wrote the fields.
     pub operation: Operation,
-    /// The version in whose fields `fields` speaks.
+    /// The API version that `fields` refers to.
     pub api_version: String,
     /// The subresource through which it wrote; empty for the object itself.
     pub subresource: String,
     /// When its fields last changed, in RFC 3339 with seconds.
     pub time: Option<String>,
-    /// Which.
+    /// The owned fields.
     pub fields: F,
 }
 
 impl<F> Entry<F> {
-    /// Whether both are of the same manager in the same role. One that applies is the same in every version.
+    /// Whether both entries have the same manager and role. Apply entries match across API versions.
     pub fn is_of<G>(&self, other: &Entry<G>) -> bool {
         self.operation == other.operation
             && self.manager == other.manager
@@ -60,7 +60,7 @@ impl<F> Entry<F> {
     }
 }
 
-/// Who owns what of an object. No two entries are of the same manager in the same role.
+/// The managed fields of an object. No two entries have the same manager and role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Managed<F = FieldSet> {
     /// In no particular order; written sorted.
@@ -73,7 +73,7 @@ impl<F> Default for Managed<F> {
     }
 }
 
-/// Reads the entry at the cursor, but for its fields.
+/// Reads the entry at the cursor, leaving its fields unparsed.
 fn read_entry<'j>(cursor: &mut Cursor<'j>) -> Option<Entry<Cow<'j, str>>> {
     cursor.start().ok().filter(|start| *start == Start::Object)?;
     let (mut members, mut inside) = (Vec::with_capacity(8), cursor.enter(0).ok()?);
@@ -106,7 +106,7 @@ fn read_entry<'j>(cursor: &mut Cursor<'j>) -> Option<Entry<Cow<'j, str>>> {
 }
 
 impl<'j> Managed<Cow<'j, str>> {
-    /// Reads the text that [`Managed::write_with`] wrote, but for the fields. `None` when it is something else.
+    /// Parses the output of [`Managed::write_with`], leaving the fields unparsed. `None` for any other text.
     pub(super) fn read_entries(json: &'j str) -> Option<Managed<Cow<'j, str>>> {
         let mut cursor = Cursor::new(json);
         cursor.start().ok().filter(|start| *start == Start::Array)?;
@@ -117,7 +117,7 @@ impl<'j> Managed<Cow<'j, str>> {
         cursor.end().ok().map(|()| managed)
     }
 
-    /// Reads the fields too.
+    /// Parses the fields of each entry.
     pub(super) fn read_fields(self) -> Option<Managed> {
         let entries = self.entries.into_iter().map(|entry| {
             let Entry { manager, operation, api_version, subresource, time, fields } = entry;
@@ -129,13 +129,13 @@ impl<'j> Managed<Cow<'j, str>> {
 }
 
 impl Managed {
-    /// Reads the text that `write_with` wrote. `None` when it is something else.
+    /// Parses the output of `write_with`. `None` for any other text.
     pub fn read(json: &str) -> Option<Managed> {
         Managed::read_entries(json)?.read_fields()
     }
 
-    /// Reads what a client wrote. `None` when an entry is not what an entry must be; the fields that are stored
-    /// stand then, as when the client sent none.
+    /// Converts the entries that a client sent. `None` if one is invalid; the stored entries are then kept, as if the
+    /// client had sent none.
     pub fn from_client(entries: &[ManagedFieldsEntry]) -> Option<Managed> {
         let text = serde_json::to_string(entries).ok()?;
         let mut managed = Managed::read(&text)?;
@@ -145,7 +145,7 @@ impl Managed {
         Some(managed)
     }
 
-    /// Whether both say the same, whenever it came about.
+    /// Whether both are equal apart from their timestamps.
     pub fn equals_but_for_times(&self, other: &Managed) -> bool {
         let same =
             |a: &Entry, b: &Entry| a.is_of(b) && a.api_version == b.api_version && a.fields == b.fields;
@@ -155,8 +155,7 @@ impl Managed {
 }
 
 impl<F> Managed<F> {
-    /// Appends it as the JSON of `managedFields`, sorted as upstream sorts it, with the fields as `write_fields` appends
-    /// them.
+    /// Appends the JSON of `managedFields` in upstream's order. `write_fields` appends each entry's fields.
     pub(super) fn write_with(&self, out: &mut Vec<u8>, write_fields: impl Fn(&F, &mut Vec<u8>)) {
         let mut sorted: Vec<&Entry<F>> = self.entries.iter().collect();
         sorted.sort_by(|a, b| {
@@ -178,7 +177,7 @@ impl<F> Managed<F> {
         out.push(b']');
     }
 
-    /// Puts an entry in the place of the one of the same manager and role, which is returned.
+    /// Inserts an entry, and returns the replaced one with the same manager and role.
     pub fn put(&mut self, entry: Entry<F>) -> Option<Entry<F>> {
         match self.entries.iter_mut().find(|own| own.is_of(&entry)) {
             Some(own) => Some(std::mem::replace(own, entry)),
@@ -191,7 +190,7 @@ impl<F> Managed<F> {
 }
 
 impl<F> Entry<F> {
-    /// Appends the entry with the fields that `write_fields` appends, whatever its own are.
+    /// Appends the entry, with the fields that `write_fields` appends instead of its own.
     pub(super) fn write_with(&self, out: &mut Vec<u8>, write_fields: impl FnOnce(&mut Vec<u8>)) {
         let quoted = |out: &mut Vec<u8>, text: &str| {
             serde_json::to_writer(out, text).expect("a string can be written to memory");

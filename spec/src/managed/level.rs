@@ -1,7 +1,7 @@
-//! JSON text one level at a time: the members of an object or the items of a list, each as the text it is.
+//! Reads JSON text one level at a time: the members of an object or the items of a list, each as raw text.
 //!
-//! Comparing two objects needs no tree of either: what is the same text is the same value, and only what differs is
-//! looked into. The text is JSON that this program wrote or has checked.
+//! Comparing two objects needs no tree: equal text means equal values, and only differing parts are parsed further. The
+//! text must be JSON that this program wrote or validated.
 
 use std::borrow::Cow;
 
@@ -16,7 +16,7 @@ pub(crate) struct Member<'j> {
     pub(crate) value: &'j str,
 }
 
-/// The members of the object that `text` is; none when it is something else.
+/// The members of the object `text`; empty if it is not an object.
 pub(crate) fn members(text: &str) -> Vec<Member<'_>> {
     let mut found = Vec::new();
     let mut cursor = Cursor::new(text);
@@ -30,7 +30,7 @@ pub(crate) fn members(text: &str) -> Vec<Member<'_>> {
     found
 }
 
-/// The same, sorted by name. Of members of one name the last counts.
+/// Like [`members`], but sorted by name. Of duplicate names, the last wins.
 pub(crate) fn sorted_members(text: &str) -> Vec<Member<'_>> {
     sorted(members(text))
 }
@@ -44,8 +44,8 @@ fn sorted(mut found: Vec<Member<'_>>) -> Vec<Member<'_>> {
     found
 }
 
-/// The members of two objects, sorted, up to where both go on with the same text: a change of a large object is mostly
-/// in its metadata. The members that follow there are the same in both.
+/// The sorted members of two objects, up to where the rest of both texts is identical. A change of a large object is
+/// usually in its metadata.
 pub(super) fn differing_members<'j>(old: &'j str, new: &'j str) -> [Vec<Member<'j>>; 2] {
     let common = common_end(old.as_bytes(), new.as_bytes());
     let mut sides = [Side::new(old), Side::new(new)];
@@ -58,7 +58,7 @@ pub(super) fn differing_members<'j>(old: &'j str, new: &'j str) -> [Vec<Member<'
     }
 }
 
-/// How many bytes at their ends two texts have in common.
+/// The length in bytes of the common suffix.
 fn common_end(a: &[u8], b: &[u8]) -> usize {
     const PIECE: usize = 64;
     let same = a.rchunks_exact(PIECE).zip(b.rchunks_exact(PIECE)).take_while(|(a, b)| a == b).count() * PIECE;
@@ -66,7 +66,7 @@ fn common_end(a: &[u8], b: &[u8]) -> usize {
     same + a.iter().rev().zip(b.iter().rev()).take_while(|(a, b)| a == b).count()
 }
 
-/// An object of which some members were read.
+/// A partly read object.
 struct Side<'j> {
     text: &'j str,
     cursor: Cursor<'j>,
@@ -83,7 +83,7 @@ impl<'j> Side<'j> {
         Side { text, cursor, inside, found: Vec::new() }
     }
 
-    /// The bytes from the next member on.
+    /// The number of bytes from the next member on.
     fn left(&self) -> usize {
         let rest = if self.inside.is_some() { &self.text[self.cursor.position()..] } else { "" };
         rest.strip_prefix(',').unwrap_or(rest).len()
@@ -106,7 +106,7 @@ fn next_member<'j>(cursor: &mut Cursor<'j>, inside: &mut Inside) -> Option<Membe
     Some(Member { name: key.unescape(), value: cursor.since(&begin) })
 }
 
-/// The items of the list that `text` is; none when it is something else.
+/// The items of the list `text`; empty if it is not a list.
 pub(crate) fn items(text: &str) -> Vec<&str> {
     let mut found = Vec::new();
     let mut cursor = Cursor::new(text);
@@ -129,12 +129,12 @@ pub(crate) fn member<'j>(text: &'j str, name: &str) -> Option<&'j str> {
     members(text).into_iter().rfind(|member| member.name == name).map(|member| member.value)
 }
 
-/// What kind of value `text` is.
+/// The JSON type of `text`.
 pub(crate) fn start(text: &str) -> Start {
     Cursor::new(text).start().unwrap_or(Start::Null)
 }
 
-/// Whether `text` is `null`, or an object or list with nothing in it.
+/// Whether `text` is `null`, or an empty object or list.
 pub(crate) fn is_void(text: &str) -> bool {
     match start(text) {
         Start::Null => true,
@@ -157,7 +157,7 @@ pub(crate) fn same(a: &str, b: &str) -> bool {
             let (a, b) = (items(a), items(b));
             a.len() == b.len() && a.iter().zip(&b).all(|(a, b)| same(a, b))
         }
-        // Whole numbers have one spelling, and more digits than a fraction can tell apart.
+        // Integers are compared as text: they have one representation, and can be more precise than an `f64`.
         (Start::Number, Start::Number) => {
             [a, b].iter().any(|text| text.contains(['.', 'e', 'E'])) && a.parse::<f64>() == b.parse()
         }

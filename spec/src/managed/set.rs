@@ -13,7 +13,7 @@ pub struct FieldSet {
     nodes: Vec<(Element, Node)>,
 }
 
-/// What a set holds at one path and below it.
+/// A set's content at one path and below it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
     /// The path itself is a member.
@@ -23,12 +23,12 @@ pub struct Node {
 }
 
 impl Node {
-    /// The path and nothing below it.
+    /// A member without children.
     pub fn leaf() -> Node {
         Node { member: true, children: FieldSet::default() }
     }
 
-    /// Whether there is nothing here.
+    /// Whether it is not a member and has no children.
     pub fn is_empty(&self) -> bool {
         !self.member && self.children.is_empty()
     }
@@ -73,18 +73,18 @@ impl FieldSet {
         self.nodes
     }
 
-    /// What the set holds at `element` and below.
+    /// The node at `element`.
     pub fn get(&self, element: &Element) -> Option<&Node> {
         let found = self.nodes.binary_search_by(|(own, _)| own.cmp(element));
         found.ok().map(|position| &self.nodes[position].1)
     }
 
-    /// Drops what the set holds of the field `name` and below.
+    /// Removes the field `name` and everything below it.
     pub fn remove_field(&mut self, name: &str) {
         self.nodes.retain(|(element, _)| !matches!(element, Element::Field(own) if **own == *name));
     }
 
-    /// Drops all nodes but those that `keep` keeps as it leaves them.
+    /// Calls `keep` on each node, which may modify it, and then removes the empty nodes.
     pub fn retain(&mut self, mut keep: impl FnMut(&Element, &mut Node)) {
         self.nodes.retain_mut(|(element, node)| {
             keep(element, node);
@@ -119,7 +119,7 @@ impl FieldSet {
         FieldSet { nodes }
     }
 
-    /// The members that `other` has not. A member is taken out, not what is below it.
+    /// The members that are not in `other`. Removing a member does not remove its children.
     #[must_use]
     pub fn difference(self, other: &FieldSet) -> FieldSet {
         if other.is_empty() {
@@ -167,7 +167,7 @@ impl FieldSet {
         })
     }
 
-    /// The path of every member, as people read it: `.spec.containers[name="app"].image`.
+    /// The human-readable path of every member: `.spec.containers[name="app"].image`.
     pub fn paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
         self.collect_paths(&mut String::new(), &mut paths);

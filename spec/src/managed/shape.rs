@@ -1,4 +1,4 @@
-//! How a value is divided among its owners: as one piece, field by field, or item by item. The schema says which.
+//! The granularity of a value's ownership, as the schema specifies it: atomic, per field, or per item.
 
 use std::borrow::Cow;
 
@@ -7,62 +7,62 @@ use super::level::{Member, items, members, start};
 use crate::decode::cursor::Start;
 use crate::schema::{Form, ListType, MapType, MessageRef, Type};
 
-/// How a value is divided.
+/// The granularity at which a value is owned.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shape<'s> {
-    /// Owned as one piece: scalars, atomic lists, maps and objects.
+    /// Owned as a whole: scalars, and atomic lists, maps and objects.
     Leaf,
     /// Field by field.
     Object(MessageRef<'s>),
-    /// Key by key; all values are of one type of the message's schema, and lists among them are merged in one way.
+    /// Key by key. All values have one type in the message's schema, and list values share one list type.
     Map(MessageRef<'s>, &'s Type, Option<&'s ListType>),
-    /// Item by item, told apart by the fields named.
+    /// Item by item, identified by key fields.
     Keyed {
-        /// The message that has the list, into whose schema the type refers.
+        /// The message that contains the list. The item type refers to its schema.
         owner: MessageRef<'s>,
         /// The items' type.
         item: &'s Type,
-        /// The names of the fields.
+        /// The names of the key fields.
         keys: &'s [Box<str>],
     },
-    /// Scalars, each owned for itself.
+    /// A list of scalars, each owned separately.
     Set,
-    /// No type is known: objects field by field, all else as one piece.
+    /// No schema: objects are owned field by field, everything else as a whole.
     Free,
 }
 
-/// An item of a divided list.
+/// An item of a list whose items are owned separately.
 #[derive(Debug)]
 pub(crate) struct Item<'j> {
-    /// What tells it from the others.
+    /// The path element that identifies it.
     pub(crate) element: Element,
     /// Its text.
     pub(crate) value: &'j str,
 }
 
-/// Why a list cannot be divided.
+/// Why a list's items cannot be identified.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ItemError {
-    /// An item lacks a field by which items are told apart.
+    /// An item lacks a key field.
     #[error(
         "element {position}: associative list with keys has an element that omits key field {key:?} (and doesn't have default value)"
     )]
     NoKey {
-        /// Which item.
+        /// The item's index.
         position: usize,
-        /// The field.
+        /// The missing key field.
         key: String,
     },
-    /// An item is no object.
+    /// An item is not an object.
     #[error("element {position}: associative list with keys may not have non-map elements")]
     NoObject {
-        /// Which item.
+        /// The item's index.
         position: usize,
     },
     /// An item of a set is a list, an object or null.
     #[error("element {position}: sets may only hold scalars")]
     NoScalar {
-        /// Which item.
+        /// The item's index.
         position: usize,
     },
 }
@@ -148,7 +148,7 @@ fn scalar(position: usize, value: &str) -> Result<Element, ItemError> {
     }
 }
 
-/// The element of an item: its key fields, or what they are when they are absent.
+/// The path element of an item: its key fields, with defaults for absent ones.
 fn key(
     owner: MessageRef<'_>,
     item: &Type,
@@ -190,7 +190,7 @@ fn key_value<'j>(
     default.map(Cow::Borrowed).ok_or_else(|| ItemError::NoKey { position, key: name.to_owned() })
 }
 
-/// A scalar in its one spelling.
+/// The canonical text of a scalar.
 fn canonical(value: &str) -> Cow<'_, str> {
     if !value.contains('\\') {
         return Cow::Borrowed(value);

@@ -1,4 +1,4 @@
-//! Who owns what after writes: tables of cases, and properties over random sets.
+//! Field ownership after writes: table tests, and property tests over random sets.
 
 use k8s_openapi::jiff::Timestamp;
 use proptest::prelude::*;
@@ -222,7 +222,7 @@ fn items_that_cannot_be_told_apart_are_owned_as_one() {
     assert_eq!(changes.written.paths(), [".spec.template.spec.containers"]);
 }
 
-/// A random set over few elements, so that two have much in common.
+/// A random set over few elements, so that two sets overlap a lot.
 fn sets() -> impl Strategy<Value = FieldSet> {
     let element = prop_oneof![
         "[ab]".prop_map(|name| Element::Field(name.into())),

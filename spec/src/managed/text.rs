@@ -4,12 +4,12 @@ use super::element::Element;
 use super::set::{FieldSet, Node};
 use crate::decode::cursor::{Cursor, Start};
 
-/// The name by which a node says that it is a member itself.
+/// The key that marks a node as a member itself.
 pub(super) const SELF: &str = ".";
 
 impl FieldSet {
-    /// Reads `FieldsV1`. `None` if it is none, or is not in the spelling that [`FieldSet::write`] writes and the
-    /// caller did not make canonical.
+    /// Parses `FieldsV1`; `None` if it is invalid. Unless [`FieldSet::write`] wrote the text, call
+    /// [`FieldSet::canonical`] before comparing the result.
     pub fn read(json: &str) -> Option<FieldSet> {
         let mut cursor = Cursor::new(json);
         let (_, set) = read_level(&mut cursor, 0)?;
@@ -17,7 +17,7 @@ impl FieldSet {
         Some(set)
     }
 
-    /// The same set with every key and value in the one spelling in which sets are compared; `None` if one is no
+    /// The same set with every key and value in the canonical form in which sets are compared; `None` if one is invalid
     /// JSON.
     pub fn canonical(self) -> Option<FieldSet> {
         let mut nodes = Vec::with_capacity(self.nodes().len());
@@ -51,7 +51,7 @@ impl FieldSet {
     }
 }
 
-/// Reads the object at the cursor: whether it names itself, and what it holds.
+/// Reads the object at the cursor. Returns whether it is a member itself, and its children.
 fn read_level(cursor: &mut Cursor<'_>, depth: usize) -> Option<(bool, FieldSet)> {
     if cursor.start().ok()? != Start::Object {
         return None;

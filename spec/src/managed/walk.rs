@@ -1,18 +1,18 @@
-//! Going along two sorted sequences at once.
+//! A merge join of two sorted sequences.
 
 use std::cmp::Ordering;
 
-/// What a step of the walk has met.
+/// One step of the join.
 pub(super) enum Side<T> {
-    /// Something that only the first sequence has.
+    /// An item that only the first sequence has.
     First(T),
-    /// Something that only the second has.
+    /// An item that only the second sequence has.
     Second(T),
-    /// Two that are equal in order.
+    /// Two items that compare equal.
     Both(T, T),
 }
 
-/// Hands out what two sequences have, both sorted by `order`, each without repeats.
+/// Joins two sequences, which must both be sorted by `order` and free of duplicates.
 pub(super) fn walk<T>(
     first: impl Iterator<Item = T>,
     second: impl Iterator<Item = T>,

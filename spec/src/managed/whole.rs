@@ -1,8 +1,8 @@
-//! Every field of a new object as `FieldsV1`, written while the object's JSON is read: its maker owns them all, so there
-//! is nothing to compare and no set to be made.
+//! Writes every field of a new object as `FieldsV1` while reading the object's JSON. Its creator owns them all, so no
+//! comparison or set is needed.
 //!
-//! Members stand in the order of the text, which is that of their names nearly everywhere; where it is not, what was
-//! written is put in order afterwards.
+//! Members are written in the order of the text, which is almost always sorted by name. Where it is not, the output is
+//! sorted afterwards.
 
 use std::borrow::Cow;
 
@@ -12,30 +12,30 @@ use super::element::Element;
 use super::shape::Shape;
 use crate::decode::cursor::{Cursor, Fault, Start};
 
-/// Appends the fields that the maker of `text` owns; whether there are any.
+/// Appends the fields that the creator of `text` owns. Returns whether there are any.
 pub(super) fn write(out: &mut Vec<u8>, text: &str, writer: &Writer<'_>) -> bool {
     let begin = out.len();
     let mut whole = Whole { out: std::mem::take(out), members: Vec::with_capacity(64) };
     let written = whole.top(&mut Cursor::new(text), writer);
     *out = whole.out;
     if written.is_err() {
-        // Not the JSON of an object: nobody owns anything of it.
+        // Not a JSON object, so no field has an owner.
         out.truncate(begin);
     }
     out.len() > begin + EMPTY.len()
 }
 
 const EMPTY: &[u8] = b"{}";
-/// How a node says that it is a member itself and not only what is below it.
+/// Marks a node as a member itself, in addition to its children.
 const ITSELF: &[u8] = b"{\".\":{}";
 
 struct Whole<'j> {
     out: Vec<u8>,
-    /// Of the levels that are being written, one after the other.
+    /// The members of all levels that are being written, concatenated.
     members: Vec<Written<'j>>,
 }
 
-/// A member, and where it stands with its comma.
+/// A written member and its position in the output, including its comma.
 struct Written<'j> {
     name: Cow<'j, str>,
     begin: usize,
@@ -43,7 +43,7 @@ struct Written<'j> {
 }
 
 impl<'j> Whole<'j> {
-    /// The object itself and its metadata are no members, and some of what is in them is nobody's.
+    /// The top-level object and its metadata are not members, and some of their fields have no owner.
     fn top(&mut self, cursor: &mut Cursor<'j>, writer: &Writer<'_>) -> Result<(), Fault> {
         let shape = writer.shape();
         self.parts(cursor, 0, |whole, cursor, name| {
@@ -62,7 +62,8 @@ impl<'j> Whole<'j> {
         })
     }
 
-    /// An object that is no member itself. `write` writes the value of a member, or says that it is to be left out.
+    /// Writes an object that is not a member itself. `write` writes a member's value, or reports that the member is
+    /// omitted.
     fn parts(
         &mut self,
         cursor: &mut Cursor<'j>,
@@ -73,7 +74,7 @@ impl<'j> Whole<'j> {
         let first = self.out.len();
         self.members(cursor, depth, write)?;
         if self.out.len() > first {
-            // The comma of the first.
+            // Remove the comma before the first member.
             self.out.remove(first);
         }
         self.out.push(b'}');
@@ -101,7 +102,7 @@ impl<'j> Whole<'j> {
         Ok(())
     }
 
-    /// Sorts the level whose members are those from `first` on, which end what is written. Of one name the last counts.
+    /// Sorts the members from `first` on, which are at the end of the output. Of duplicate names, the last wins.
     fn put_in_order(&mut self, first: usize) {
         let level = &mut self.members[first..];
         if !level.is_sorted_by(|a, b| a.name < b.name) {
@@ -119,7 +120,7 @@ impl<'j> Whole<'j> {
         self.members.truncate(first);
     }
 
-    /// A member's value: what it holds is owned with it.
+    /// Writes a member's value, whose content is owned with it.
     fn value(&mut self, cursor: &mut Cursor<'j>, shape: Shape<'_>, depth: usize) -> Result<(), Fault> {
         let start = cursor.start()?;
         let is_divided = matches!(shape, Shape::Object(_) | Shape::Map(..) | Shape::Free);
@@ -144,7 +145,8 @@ impl<'j> Whole<'j> {
         Ok(())
     }
 
-    /// Of items that cannot be told apart nobody owns a part, and of a list that cannot be divided nobody owns an item.
+    /// Items with duplicate keys have no separately owned fields, and a list with unidentifiable items has no owned
+    /// items.
     fn items(&mut self, text: &'j str, shape: Shape<'_>, depth: usize) -> Result<(), Fault> {
         let Ok(mut items) = shape.items(text) else { return Ok(()) };
         for same in same_items(&mut items) {

@@ -1,7 +1,7 @@
-//! The syntaxes that names, labels and keys must follow, and the sentences that tell people so.
+//! The syntax of names, labels and keys, and its error messages.
 //!
-//! Sources: RFC 1035, RFC 1123, and `k8s.io/apimachinery/pkg/util/validation` for the wording. A function
-//! answers with everything wrong with its argument.
+//! Sources: RFC 1035, RFC 1123, and `k8s.io/apimachinery/pkg/util/validation` for the wording. Each function returns
+//! all errors of its argument.
 
 const SUBDOMAIN_MAX_BYTES: usize = 253;
 const LABEL_MAX_BYTES: usize = 63;
@@ -34,7 +34,7 @@ fn is_lower_alphanumeric(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-/// Inner bytes as `inner` allows, the first and the last as `edge` allows, and not empty.
+/// Whether the text is non-empty, its first and last bytes satisfy `edge`, and the others satisfy `inner`.
 fn edged(text: &str, edge: fn(u8) -> bool, inner: fn(u8) -> bool) -> bool {
     match text.as_bytes() {
         [] => false,
@@ -82,7 +82,7 @@ pub fn dns_1035_label_faults(text: &str) -> Vec<String> {
     faults(text, LABEL_MAX_BYTES, matches, DNS_1035_LABEL)
 }
 
-/// What could not stand between two slashes of a path.
+/// A valid URL path segment.
 pub fn path_segment_faults(text: &str) -> Vec<String> {
     if matches!(text, "." | "..") {
         return vec![format!("may not be '{text}'")];
@@ -130,7 +130,7 @@ pub fn label_value_faults(text: &str) -> Vec<String> {
     faults(text, LABEL_MAX_BYTES, text.is_empty() || is_word(text), LABEL_VALUE)
 }
 
-/// The name of an environment variable as Kubernetes takes it since 1.34: any printable ASCII but `=`.
+/// An environment variable name as Kubernetes accepts it since 1.34: any printable ASCII except `=`.
 pub fn env_name_faults(text: &str) -> Vec<String> {
     match !text.is_empty() && text.bytes().all(|byte| (b' '..=b'~').contains(&byte) && byte != b'=') {
         true => Vec::new(),
@@ -138,7 +138,7 @@ pub fn env_name_faults(text: &str) -> Vec<String> {
     }
 }
 
-/// A key of a ConfigMap or Secret, which becomes a file name; `Err` has everything wrong with it.
+/// A key of a ConfigMap or Secret, which becomes a file name. `Err` lists all its errors.
 pub fn is_config_key(text: &str) -> Result<(), Vec<String>> {
     let inner = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     let mut found =
@@ -150,7 +150,7 @@ pub fn is_config_key(text: &str) -> Result<(), Vec<String>> {
     }
 }
 
-/// A name that is or begins like a way up in a file system.
+/// Rejects `.`, `..` and names that begin with `..`.
 fn dotted_path_faults(text: &str) -> Vec<String> {
     match text {
         "." | ".." => vec![format!("must not be '{text}'")],

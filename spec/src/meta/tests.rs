@@ -1,4 +1,4 @@
-//! Names, labels, annotations, owners and finalizers, with the sentences people see.
+//! Tests of names, labels, annotations, owners and finalizers, and of their error messages.
 
 use expect_test::{Expect, expect};
 

@@ -1,4 +1,4 @@
-//! Ingress: which requests from outside go to which Service.
+//! Ingress: routes external requests to Services.
 //!
 //! Rules: `pkg/apis/networking/validation` (ValidateIngressCreate), `pkg/registry/networking/ingress`; columns:
 //! `pkg/printers/internalversion`.
@@ -74,7 +74,7 @@ impl Resource for Ingress {
     }
 }
 
-/// The first hosts. When rules follow them, all other rules are counted, with a host or without.
+/// The first few hosts, followed by the count of all other rules, with or without a host.
 fn hosts(rules: &[IngressRule]) -> String {
     const SHOWN: usize = 3;
     let mut rest = rules.iter();

@@ -1,4 +1,4 @@
-//! IngressClass: who serves Ingresses.
+//! IngressClass: names the controller that implements an Ingress.
 //!
 //! Rules: `pkg/apis/networking/validation` (ValidateIngressClass); columns: `pkg/printers/internalversion`.
 
@@ -11,7 +11,7 @@ use crate::resource::{Declaration, Resource, Target};
 use crate::table::{Cell, Column, age};
 use crate::{defaults, meta, validation};
 
-/// Annotation of the class of Ingresses that name none.
+/// The annotation that marks the default class, for Ingresses that name none.
 pub const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
 
 impl Resource for IngressClass {

@@ -1,4 +1,4 @@
-//! IPAddress: who has a Service address.
+//! IPAddress: records the owner of a Service address.
 //!
 //! Rules: `pkg/apis/networking/validation` (ValidateIPAddress); columns: `pkg/printers/internalversion`.
 

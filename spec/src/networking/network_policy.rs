@@ -1,4 +1,4 @@
-//! NetworkPolicy: who may speak to which pods, and to whom they may speak.
+//! NetworkPolicy: the allowed ingress and egress traffic of pods.
 //!
 //! Rules: `pkg/apis/networking/v1/defaults.go`, `pkg/apis/networking/validation` (ValidateNetworkPolicy); columns:
 //! `pkg/printers/internalversion`.

@@ -1,4 +1,4 @@
-//! RuntimeClass: a name for how a node runs a pod.
+//! RuntimeClass: selects the runtime of a pod.
 //!
 //! Rules: `pkg/apis/node/validation` (ValidateRuntimeClass); columns: `pkg/printers/internalversion`.
 
@@ -22,7 +22,7 @@ pub const WASM: &str = "wasm";
 /// The handler of other images, which nodes with a Docker daemon have.
 pub const DOCKER: &str = "docker";
 
-/// The classes that a cluster begins with. Manifests written for other clusters say `wasmtime`.
+/// The classes of a new cluster. Manifests written for other clusters use `wasmtime`.
 pub fn built_in() -> impl Iterator<Item = RuntimeClass> {
     [DOCKER, WASM, "wasmtime"].into_iter().map(|name| RuntimeClass {
         metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
@@ -31,7 +31,7 @@ pub fn built_in() -> impl Iterator<Item = RuntimeClass> {
     })
 }
 
-/// What nodes call the runtime that a class names as its handler: the usual names of other clusters mean ours.
+/// The node runtime for a class's handler. Handler names that are common in other clusters map to Isopod's runtimes.
 pub fn runtime(handler: &str) -> &str {
     match handler {
         "wasmtime" | "spin" => WASM,
@@ -40,7 +40,7 @@ pub fn runtime(handler: &str) -> &str {
     }
 }
 
-/// The name of the class that a pod insists on.
+/// The pod's `runtimeClassName`, if it has one.
 pub fn of(spec: &PodSpec) -> Option<&str> {
     spec.runtime_class_name.as_deref().filter(|name| !name.is_empty())
 }

@@ -10,10 +10,10 @@ use crate::metrics;
 /// One line per type: its name, and a JSON object from field to text. The type's own text has the field `""`.
 static TEXTS: &str = include_str!("descriptions.txt");
 
-/// A kind, to describe what all kinds have.
+/// An arbitrary kind, for the descriptions of fields that all kinds have.
 const ANY_KIND: &str = "io.k8s.api.core.v1.ConfigMap";
 
-/// Lists are one type of k8s-openapi, which says nothing of them.
+/// Describes list types, for which k8s-openapi has one generic type and no descriptions.
 fn of_list(message: &str, field: &str) -> Option<Value> {
     let kind = message.rsplit('.').next()?.strip_suffix("List")?;
     let text = match field {
@@ -25,17 +25,17 @@ fn of_list(message: &str, field: &str) -> Option<Value> {
     Some(text.into())
 }
 
-/// The texts, as they are written: most are looked up once in a document's life, if ever.
+/// The descriptions as unparsed JSON: most are looked up at most once per document.
 pub(super) struct Descriptions(HashMap<&'static str, &'static str>);
 
 impl Descriptions {
-    /// Finds the texts. Meant to live as long as a document is made.
+    /// Indexes the descriptions. Meant to live only while a document is built.
     pub(super) fn read() -> Descriptions {
         let lines = TEXTS.lines().filter(|line| !line.starts_with('#'));
         Descriptions(lines.filter_map(|line| line.split_once(' ')).collect())
     }
 
-    /// What is said about a field of a type, or with an empty name about the type.
+    /// The description of a type's field or, if `field` is empty, of the type.
     pub(super) fn of(&self, message: &str, field: &str) -> Option<Value> {
         let find = |message: &str| serde_json::from_str(member(self.0.get(message)?, field)?).ok();
         find(message).or_else(|| match field {

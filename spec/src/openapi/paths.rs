@@ -1,4 +1,4 @@
-//! `paths`: the operations of each kind, with the parameters and media types by which clients tell what we can do.
+//! `paths`: the operations of each kind, with the parameters and media types from which clients detect server features.
 
 use serde_json::{Map, Value, json};
 
@@ -8,7 +8,7 @@ use crate::resource::{Kind, Scope, Subresource};
 
 type Paths = Map<String, Value>;
 
-/// The media types of patches that the verbs know.
+/// The supported patch media types.
 const PATCH_TYPES: [&str; 4] = [
     "application/apply-patch+yaml",
     "application/json-patch+json",
@@ -171,7 +171,7 @@ pub(super) fn add_discovery(paths: &mut Paths, schemas: &mut Schemas<'_>, served
     paths.insert(format!("/{}/", served.root()), json!({ "get": operation }));
 }
 
-/// Adds a path with the parameters that its placeholders are.
+/// Adds a path, with a parameter for each of its placeholders.
 fn insert_path(paths: &mut Paths, path: String, mut item: Map<String, Value>) {
     if item.is_empty() {
         return;
@@ -192,13 +192,13 @@ fn query_parameter(name: &str, kind: &str) -> Value {
     json!({"in": "query", "name": name, "schema": {"type": kind, "uniqueItems": true}})
 }
 
-/// Makes the operations of one kind.
+/// Builds the operations of one kind.
 struct Operations<'k> {
     served: &'k GroupVersion,
     group_version_kind: (&'k str, &'k str, &'k str),
-    /// The end of operation ids: `NamespacedPod`.
+    /// The suffix of operation ids: `NamespacedPod`.
     noun: String,
-    /// Whether the kind is a custom one, which takes no strategic merge patch.
+    /// Whether the kind is custom, and so does not accept strategic merge patches.
     is_custom: bool,
 }
 
@@ -206,7 +206,7 @@ const JSON: &[&str] = &["application/json"];
 const JSON_AND_WATCH: &[&str] = &["application/json", "application/json;stream=watch"];
 
 impl Operations<'_> {
-    /// Adds what reads and changes one object.
+    /// Adds the operations that read and change one object.
     fn add_verbs(
         &self,
         item: &mut Map<String, Value>,
@@ -228,7 +228,7 @@ impl Operations<'_> {
         }
     }
 
-    /// Adds what answers with text, or takes over the connection.
+    /// Adds the operations that respond with text or upgrade the connection.
     fn add_streams(&self, item: &mut Map<String, Value>, subresource: &Subresource) {
         let mut add = |method: &str, mut operation: Value| {
             operation["responses"] = json!({
@@ -309,7 +309,7 @@ impl Operations<'_> {
     }
 }
 
-/// The answers of an operation, all with a body of one schema, and 401, which has none.
+/// The responses of an operation: `codes`, whose bodies share one schema, and 401, which has no body.
 fn responses(codes: &[(&str, &str)], schema: &Value, media_types: &[&str]) -> Value {
     let mut responses = Map::new();
     for (code, description) in codes {

@@ -30,7 +30,8 @@ impl<'k> Schemas<'k> {
         Value::Object(self.schemas)
     }
 
-    /// A reference to a kind's schema, which the document then has; any object if the table lacks the kind.
+    /// Adds a kind's schema to the document and returns a reference to it; a generic object if the table lacks the
+    /// kind.
     pub(super) fn kind(&mut self, group: &str, version: &str, kind: &str) -> Value {
         match schema::message(group, version, kind) {
             Some(message) => self.message(message),
@@ -50,7 +51,7 @@ impl<'k> Schemas<'k> {
         self.special(&name, schema)
     }
 
-    /// A reference to the schema of a list of them.
+    /// A reference to the schema of a kind's lists.
     pub(super) fn list(&mut self, kind: &Kind) -> Value {
         if kind.defined_by.is_none() {
             return self.kind(&kind.group, &kind.version, &kind.list_kind);
@@ -85,7 +86,7 @@ impl<'k> Schemas<'k> {
     fn message(&mut self, message: MessageRef<'_>) -> Value {
         let name = message.name();
         if !self.schemas.contains_key(name) {
-            // Stands for it while its fields are looked at: types refer to themselves.
+            // A placeholder while its fields are visited, because types can be recursive.
             self.schemas.insert(name.to_owned(), Value::Null);
             let mut schema =
                 if message.form() == Form::Union { json!({}) } else { self.message_object(message) };
@@ -119,7 +120,7 @@ impl<'k> Schemas<'k> {
         Value::Object(schema)
     }
 
-    /// The kinds that a message is: one, or for the options of a request one in each group of the document.
+    /// The kinds of a message: usually one, but request options have one in each group of the document.
     fn kinds_of(&self, message: MessageRef<'_>) -> Vec<Value> {
         let Some(own) = message.kind() else { return Vec::new() };
         let mut kinds = BTreeSet::from([(&*own.group, &*own.version)]);
@@ -143,7 +144,7 @@ impl<'k> Schemas<'k> {
         let mut beside = Value::Object(facts(field).into_iter().collect());
         self.describe(&mut beside, message.name(), &field.name);
         let Value::Object(beside) = beside else { return value };
-        // A reference stands alone: what else is known of the field goes beside it.
+        // `$ref` allows no sibling keywords, so it is wrapped in `allOf`.
         let is_reference = value.get("$ref").is_some() && !beside.is_empty();
         let value = if is_reference { json!({ "allOf": [value] }) } else { value };
         let Value::Object(mut property) = value else { return value };
@@ -151,7 +152,7 @@ impl<'k> Schemas<'k> {
         Value::Object(property)
     }
 
-    /// Adds what upstream says about a field of a type, or with an empty name about the type.
+    /// Adds upstream's description of a type's field or, if `field` is empty, of the type.
     fn describe(&self, schema: &mut Value, message: &str, field: &str) {
         if let Some(text) = self.descriptions.of(message, field) {
             schema["description"] = text;
@@ -208,7 +209,7 @@ fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-/// What is known of a field besides its type.
+/// The schema keywords of a field other than its type.
 fn facts(field: &Field) -> Vec<(String, Value)> {
     let mut facts = Vec::new();
     let mut add = |name: &str, value: Value| facts.push((name.to_owned(), value));

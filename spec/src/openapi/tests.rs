@@ -1,4 +1,4 @@
-//! What clients look for in the documents.
+//! Tests of the parts of the documents that clients rely on.
 
 use super::*;
 use crate::registry::builtin;
@@ -13,7 +13,7 @@ fn schema(document: &Value, name: &str) -> Value {
     document["components"]["schemas"][name].clone()
 }
 
-/// A schema without its description, which must be there.
+/// Removes a schema's description, which must be present.
 fn undescribed(schema: &mut Value) -> Value {
     let described = schema.as_object_mut().and_then(|schema| schema.remove("description"));
     assert!(described.is_some_and(|text| text.is_string()), "{schema} is not described");
@@ -31,7 +31,7 @@ fn types_and_fields_are_described_as_kubernetes_describes_them() {
             silent.extend(fields.map(|(field, _)| format!("{name} {field}")));
         }
     }
-    // Kubernetes says nothing of these, nor of the words of JSON Schema.
+    // Kubernetes has no descriptions for these, or for the JSON Schema keywords.
     silent.retain(|field| !field.contains(".apiextensions.v1."));
     let known = ["certificates.v1.CertificateSigningRequest metadata", "networking.v1.IngressRule http"];
     assert_eq!(Vec::from_iter(silent), known.map(|field| format!("io.k8s.api.{field}")));

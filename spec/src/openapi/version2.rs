@@ -1,6 +1,6 @@
-//! OpenAPI v2: one document of everything, made from those of v3, for generators and tools that know no other.
+//! OpenAPI v2: one document merged from the v3 documents, for generators and tools that support only v2.
 //!
-//! v2 has no alternatives (`oneOf`, `anyOf`) and no facts beside a reference but its own, so a little is lost.
+//! v2 has no alternatives (`oneOf`, `anyOf`) and limits the keywords next to a reference, so some detail is lost.
 
 use serde_json::{Map, Value, json};
 
@@ -11,21 +11,21 @@ pub(super) struct Builder {
     definitions: Map<String, Value>,
 }
 
-/// What v2 has no word for.
+/// The keywords that v2 does not support.
 const UNKNOWN: [&str; 5] = ["anyOf", "oneOf", "not", "nullable", "allOf"];
 
 impl Builder {
-    /// Adds what a v3 document says.
+    /// Merges in a v3 document.
     pub(super) fn add(&mut self, document: &Value) {
         for (path, item) in entries(&document["paths"]) {
             self.paths.insert(path.clone(), path_item(item));
         }
         for (name, schema) in entries(&document["components"]["schemas"]) {
-            // The options of requests name the groups of the document that they are in: here, of all.
+            // Request options list the groups of their document, which here means all groups.
             let kinds = "x-kubernetes-group-version-kind";
             let before = self.definitions.get(name).and_then(|known| known.get(kinds)?.as_array().cloned());
             let mut merged = match &schema["x-kubernetes-preserve-unknown-fields"] {
-                // Readers of v2 take the fields that are named for all that there may be.
+                // v2 clients treat the listed properties as the only ones allowed.
                 Value::Bool(true) => json!({"type": "object", kinds: schema[kinds]}),
                 _ => schema_2(schema),
             };
@@ -98,7 +98,7 @@ fn operation(operation: &Value) -> Value {
     Value::Object(converted)
 }
 
-/// The schema's words stand in the parameter itself.
+/// In v2, a parameter has its schema's keywords inline.
 fn parameter(parameter: &Value) -> Value {
     let outside = entries(parameter).filter(|(name, _)| *name != "schema");
     let all = outside.chain(entries(&parameter["schema"]));
@@ -124,7 +124,7 @@ fn media_types(body: &Value) -> Vec<String> {
     entries(&body["content"]).map(|(media, _)| media.clone()).collect()
 }
 
-/// A schema in v2's words.
+/// Converts a schema to v2.
 fn schema_2(schema: &Value) -> Value {
     match schema {
         Value::Array(items) => items.iter().map(schema_2).collect(),
@@ -135,7 +135,7 @@ fn schema_2(schema: &Value) -> Value {
                     ("$ref", Value::String(path)) => {
                         path.replace("#/components/schemas/", "#/definitions/").into()
                     }
-                    // Fields may have any names, also those of words.
+                    // Properties may have any name, including that of a keyword.
                     ("properties", Value::Object(_)) => {
                         entries(value).map(|(name, field)| (name.clone(), schema_2(field))).collect()
                     }
@@ -144,11 +144,11 @@ fn schema_2(schema: &Value) -> Value {
                 };
                 converted.insert(name.clone(), value);
             }
-            // A reference that stood alone, so that facts could stand beside it.
+            // Unwrap a reference that was put in `allOf` to allow sibling keywords.
             if let Some([only]) = schema["allOf"].as_array().map(Vec::as_slice) {
                 converted.extend(entries(&schema_2(only)).map(|(name, value)| (name.clone(), value.clone())));
             }
-            // A quantity, or a number or text, are texts to v2.
+            // Quantities and int-or-string values are strings in v2.
             if schema["oneOf"].is_array() && !converted.contains_key("type") {
                 converted.insert("type".to_owned(), "string".into());
             }

@@ -1,15 +1,15 @@
-//! The words that fields take, where Kubernetes has a list of them. `kubectl explain` shows it.
+//! The allowed values of Kubernetes' enum fields, which `kubectl explain` shows.
 
 use std::collections::HashMap;
 
-/// Lines of words, and below each the fields that take one of them.
+/// Lines of enum values, each followed by the fields that use them.
 static TEXT: &str = include_str!("words.txt");
 
-/// The lines of words, by type and field with a space between.
+/// The lines of enum values, keyed by type and field separated by a space.
 pub(super) struct Words(HashMap<&'static str, &'static str>);
 
 impl Words {
-    /// Finds the lists. Meant to live as long as a document is made.
+    /// Indexes the values. Meant to live only while a document is built.
     pub(super) fn read() -> Words {
         let (mut lists, mut words) = (HashMap::new(), "");
         for line in TEXT.lines().filter(|line| !line.starts_with('#')) {
@@ -23,7 +23,7 @@ impl Words {
         Words(lists)
     }
 
-    /// The words that a field of a type takes, if there is a list of them.
+    /// The allowed values of a type's field, if it is an enum.
     pub(super) fn of(&self, message: &str, field: &str) -> Option<Vec<&str>> {
         let words = self.0.get(format!("{message} {field}").as_str())?;
         Some(words.split(", ").collect())

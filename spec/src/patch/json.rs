@@ -9,14 +9,14 @@ use super::PatchError;
 /// As upstream.
 const MAX_OPERATIONS: usize = 10_000;
 
-/// All `copy` operations together may copy this much, as upstream: copies of copies double each time.
+/// Maximum bytes that all `copy` operations may copy, as upstream: repeated copies can double the size each time.
 const MAX_COPIED_BYTES: usize = 3 << 20;
 
-/// How many list items all insertions and removals may push aside, and how many values all moves may be measured:
-/// ten thousand insertions at the head of a long list would otherwise take seconds.
+/// Limit on the list items that insertions and removals shift, plus the values that moves measure. Ten thousand
+/// insertions at the head of a long list would otherwise take seconds.
 const MAX_STEPS: usize = 20_000_000;
 
-/// How deep the object may become: what `serde_json` reads again.
+/// Maximum depth of the result: the most that `serde_json` can parse.
 const MAX_DEPTH: usize = 127;
 
 /// Applies the operations in their order.
@@ -43,8 +43,8 @@ pub(super) fn apply(current: Value, patch: Value) -> Result<Value, PatchError> {
     Ok(patched)
 }
 
-/// Kubernetes is more lenient than the RFC, and scripts rely on it: `replace` sets a field that is not there, and an
-/// index may count from the end.
+/// Kubernetes is more lenient than the RFC, and scripts rely on it: `replace` sets a missing field, and an index may
+/// count from the end.
 fn as_meant(object: &Value, mut operation: PatchOperation) -> PatchOperation {
     match &mut operation {
         PatchOperation::Add(add) => count_from_end(object, &mut add.path, 1),
@@ -70,7 +70,7 @@ fn as_meant(object: &Value, mut operation: PatchOperation) -> PatchOperation {
     operation
 }
 
-/// Spells each index of a path from the beginning. The list at its end is going to have `added` more items.
+/// Resolves the negative indices in a path. The list at its end is about to gain `added` items.
 fn count_from_end(object: &Value, path: &mut PointerBuf, added: usize) {
     if !path.as_str().contains("/-") {
         return;
@@ -91,8 +91,8 @@ fn count_from_end(object: &Value, path: &mut PointerBuf, added: usize) {
     }
 }
 
-/// Whether the operation tests for null and the field is not there, which is the same to Kubernetes: clients so make
-/// sure that they are the first to write a field.
+/// Whether the operation tests a missing field for null, which succeeds in Kubernetes. Clients use this to make sure
+/// that they are the first to write a field.
 fn is_absent_as_tested(object: &Value, operation: &PatchOperation) -> bool {
     let PatchOperation::Test(test) = operation else { return false };
     let parent = test.path.parent().and_then(|parent| object.pointer(parent.as_str()));
@@ -101,18 +101,18 @@ fn is_absent_as_tested(object: &Value, operation: &PatchOperation) -> bool {
         && object.pointer(test.path.as_str()).is_none()
 }
 
-/// What the operations have cost so far.
+/// The accumulated cost of the operations.
 #[derive(Default)]
 struct Costs {
     copied_bytes: usize,
-    /// List items pushed aside and values measured.
+    /// List items shifted and values measured.
     steps: usize,
     /// The object is at most this deep.
     depth: usize,
 }
 
 impl Costs {
-    /// Adds what an operation is going to cost.
+    /// Adds the cost of the next operation.
     fn add(&mut self, object: &Value, operation: &PatchOperation) -> Result<(), PatchError> {
         match operation {
             PatchOperation::Add(add) => {
@@ -150,8 +150,8 @@ impl Costs {
         self.steps += parent.and_then(Value::as_array).map_or(0, Vec::len);
     }
 
-    /// A part of the object goes to another place of it. It is measured only when it might be too deep there, since
-    /// that takes a walk over it.
+    /// Updates the depth for a part of the object that is moved or copied. The part is measured only if it might be too
+    /// deep at `path`, because that takes a traversal.
     fn deepen_by_own(&mut self, object: &Value, from: &Pointer, path: &Pointer) -> Result<(), PatchError> {
         if self.deepen(path, self.depth).is_ok() {
             return Ok(());
@@ -160,7 +160,7 @@ impl Costs {
         self.deepen(path, part)
     }
 
-    /// A value of some depth goes to `path`.
+    /// Updates the depth for a value of depth `value` that is placed at `path`.
     fn deepen(&mut self, path: &Pointer, value: usize) -> Result<(), PatchError> {
         let there = path.tokens().count() + value;
         if there > MAX_DEPTH {
@@ -175,8 +175,8 @@ fn too_large(text: String) -> PatchError {
     PatchError::TooLarge(text)
 }
 
-/// How many arrays and objects nest in a value, and in `steps` how many values were looked at. No value here is
-/// deeper than [`MAX_DEPTH`].
+/// The nesting depth of a value. Adds the number of visited values to `steps`. No value here is deeper than
+/// [`MAX_DEPTH`].
 fn depth(value: &Value, steps: &mut usize) -> usize {
     *steps += 1;
     match value {

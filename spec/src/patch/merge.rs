@@ -1,12 +1,11 @@
-//! Merge patch (RFC 7396) on JSON text: what the patch does not speak of is copied as it stands, and never becomes a
-//! tree.
+//! Merge patch (RFC 7396) on JSON text: untouched parts are copied verbatim and never parsed into a tree.
 
 use serde_json::Value;
 
 use crate::decode::cursor::Start;
 use crate::managed::level::{Member, members, sorted_members, start};
 
-/// Merges `patch`, which is whole JSON, into the object.
+/// Merges `patch`, which must be valid JSON, into the object.
 pub(super) fn apply(current: &str, patch: &str) -> String {
     let mut merged = String::with_capacity(current.len() + patch.len());
     merge(&mut merged, Some(current), patch);
@@ -16,10 +15,10 @@ pub(super) fn apply(current: &str, patch: &str) -> String {
 fn merge(out: &mut String, current: Option<&str>, patch: &str) {
     match start(patch) {
         Start::Object => merge_members(out, current, &sorted_members(patch)),
-        // Of fields that occur twice the last counts, also inside lists.
+        // Of duplicate fields the last wins, also inside lists.
         Start::Array => match serde_json::from_str::<Value>(patch) {
             Ok(list) => out.push_str(&list.to_string()),
-            // Half a surrogate pair, or a number without measure: for whoever reads the object to judge.
+            // An unpaired surrogate or an out-of-range number is left for the object's decoder to handle.
             Err(_) => out.push_str(patch),
         },
         _ => out.push_str(patch),
@@ -56,13 +55,13 @@ fn write_patched(out: &mut String, begin: usize, current: Option<&str>, patch: &
     }
 }
 
-/// Appends a member's name, after a comma unless it is the first. `begin` is where the first member of the object stands.
+/// Appends a member's name, after a comma unless it is the first. `begin` is the offset of the object's first member.
 pub(super) fn write_name(out: &mut String, begin: usize, member: &Member<'_>) {
     if out.len() > begin {
         out.push(',');
     }
     match &member.name {
-        // It stood between quotes as it is.
+        // A borrowed name had no escapes, so it needs none.
         std::borrow::Cow::Borrowed(name) => {
             out.push('"');
             out.push_str(name);

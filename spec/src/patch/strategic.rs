@@ -24,13 +24,13 @@ pub use since::since;
 
 type Object = Map<String, Value>;
 
-/// Applies a patch to the object that is the JSON `current`. Fields that it does not name are copied as they stand.
+/// Applies a patch to the JSON object `current`. Fields that it does not name are copied verbatim.
 pub(super) fn apply(schema: MessageRef<'_>, current: &str, mut patch: Object) -> Result<String, PatchError> {
-    // Of what type the object is does not change. Clients send other words there, as the workload's when they scale it.
+    // A patch cannot change the object's type. Clients do send other values, such as the workload's when they scale it.
     for name in ["apiVersion", "kind"] {
         patch.remove(name);
     }
-    // Directives speak of fields under other names than theirs.
+    // Directives refer to fields under other keys than the fields' names.
     let has_directives = patch.keys().any(|name| name.starts_with('$'));
     let is_named = |member: &Member<'_>| has_directives || patch.contains_key(&*member.name);
     let (named, others): (Vec<_>, Vec<_>) = members(current).into_iter().partition(is_named);
@@ -48,13 +48,13 @@ pub(super) fn apply(schema: MessageRef<'_>, current: &str, mut patch: Object) ->
     Ok(patched)
 }
 
-/// What is known of a value's type.
+/// The schema of a value, if known.
 #[derive(Clone, Copy)]
 enum Shape<'s> {
     Message(MessageRef<'s>),
     /// A map or list of a type, with the message through which it was reached.
     Of(MessageRef<'s>, &'s Type),
-    /// Nothing: merged as a merge patch does.
+    /// No schema: merged as by a merge patch.
     Any,
 }
 
@@ -66,7 +66,7 @@ impl<'s> Shape<'s> {
         }
     }
 
-    /// The shape of a field of the object, and the field's facts if the schema has them.
+    /// The shape of an object's field, and its definition if the schema has one.
     fn field(self, name: &str) -> (Shape<'s>, Option<&'s Field>) {
         match self {
             Shape::Message(message) => match message.field(name) {
@@ -125,7 +125,7 @@ fn merge_objects(mut original: Object, mut patch: Object, shape: Shape<'_>) -> R
     Ok(original)
 }
 
-/// `$deleteFromPrimitiveList/f`: takes the listed scalars out of the list `f`.
+/// `$deleteFromPrimitiveList/f`: removes the listed scalars from the list `f`.
 fn delete_from_lists(original: &mut Object, patch: &mut Object) -> Result<(), PatchError> {
     for (name, listed) in directives::take_prefixed(patch, DELETE_FROM_LIST)? {
         let Value::Array(listed) = listed else {

@@ -1,4 +1,4 @@
-//! Tables of objects, patches and results, and properties that hold for all.
+//! Table tests and property tests of patches.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -388,7 +388,7 @@ fn long_lists_merge_in_reasonable_time() {
     assert_eq!(merged["spec"]["containers"][0]["env"].as_array().unwrap().len(), 30_000);
 }
 
-/// A pod spec's fields of each kind of merge, from few names, so that patches and objects overlap.
+/// A pod spec with a field of each merge strategy, drawn from few names so that patches and objects overlap.
 fn pod() -> impl Strategy<Value = Value> {
     let name = || prop::sample::select(vec!["a", "b", "c", "d"]);
     let env = prop::collection::btree_map(name(), any::<u8>(), 0..4).prop_map(|env| {

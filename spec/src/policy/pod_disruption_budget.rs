@@ -1,4 +1,4 @@
-//! PodDisruptionBudget: how many of some pods may be missing on purpose.
+//! PodDisruptionBudget: limits the voluntary disruption of a set of pods.
 //!
 //! Rules: <https://kubernetes.io/docs/tasks/run-application/configure-pdb/>, `pkg/apis/policy/validation`,
 //! `pkg/registry/policy/poddisruptionbudget`; columns: `pkg/printers/internalversion`.

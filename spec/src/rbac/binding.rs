@@ -1,5 +1,5 @@
-//! RoleBinding and ClusterRoleBinding: a role, and who has it. The role can never be changed: it would be another
-//! grant.
+//! RoleBinding and ClusterRoleBinding: grant a role to subjects. The role is immutable, because changing it would be a
+//! different grant.
 
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding, RoleRef, Subject};
@@ -14,7 +14,7 @@ use crate::resource::{Declaration, NameRule, Resource, Scope, Target};
 use crate::table::{Cell, Column, age};
 use crate::validation;
 
-/// Kinds that a subject can be of.
+/// One of the kinds that a subject can have.
 pub const USER: &str = "User";
 /// See [`USER`].
 pub const GROUP_KIND: &str = "Group";

@@ -57,7 +57,7 @@ impl Resource for ClusterRole {
     }
 }
 
-/// What the four kinds have in common.
+/// The parts of the declaration that the four RBAC kinds share.
 pub(super) fn declared(declaration: Declaration) -> Declaration {
     Declaration { name_rule: NameRule::PathSegment, create_on_update: true, ..declaration }
 }

@@ -1,4 +1,4 @@
-//! Everything about a kind that is data.
+//! The static properties of a kind.
 
 use k8s_openapi::{ClusterResourceScope, ListableResource, NamespaceResourceScope, Resource, ResourceScope};
 
@@ -9,32 +9,32 @@ pub use crate::meta::{NameRule, Scope};
 /// Where the objects of a kind come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// From the store, where clients and controllers put them.
+    /// The store, where clients and controllers write them.
     Stored,
-    /// They are questions: answered at once, and never stored.
+    /// They are requests, such as reviews: processed immediately and never stored.
     Asked(Question),
-    /// They are measured whenever somebody reads them.
+    /// They are measured on each read.
     Measured,
-    /// They say how the member is that is asked.
+    /// They report the health of the member that serves the request.
     Checked,
 }
 
-/// What an object asks that is never stored.
+/// The kind of request that an unstored object represents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// Who am I?
+    /// SelfSubjectReview: the caller's identity.
     OwnIdentity,
-    /// Whose is this token?
+    /// TokenReview: the identity behind a token.
     Token,
-    /// May I?
+    /// SelfSubjectAccessReview: whether the caller may perform an action.
     OwnAccess,
-    /// May somebody else?
+    /// SubjectAccessReview: whether another subject may perform an action.
     Access,
-    /// May somebody else, in this namespace?
+    /// LocalSubjectAccessReview: the same within one namespace.
     LocalAccess,
-    /// What may I do in a namespace?
+    /// SelfSubjectRulesReview: the caller's permissions in a namespace.
     OwnRules,
-    /// That a pod be given its node.
+    /// Binding: assigns a pod to a node.
     Binding,
 }
 
@@ -42,26 +42,26 @@ pub enum Question {
 pub const VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
-/// What answers a path below an object.
+/// The handler of a subresource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handler {
-    /// The verbs of the object itself, whose writes then change this part only.
+    /// The object's own verbs, with writes limited to this part.
     Part(Target),
     /// Shows and sets the number of replicas.
     Scale,
-    /// Gives a pod its node.
+    /// Binds a pod to a node.
     Binding,
-    /// Deletes a pod as far as its disruption budget allows.
+    /// Deletes a pod if its disruption budget allows it.
     Eviction,
-    /// Makes a token.
+    /// Issues a token.
     Token,
     /// Fetches the output of a container.
     Log,
-    /// Hands the request on to a node.
+    /// Proxies the request to a node.
     NodeProxy,
-    /// Hands the request on to a pod: the one named, or one of a Service.
+    /// Proxies the request to a pod: the named one, or one of a Service.
     PodProxy,
-    /// Joins the client's connection to a pod.
+    /// Connects the client's stream to a pod.
     Connect,
 }
 
@@ -70,13 +70,13 @@ pub enum Handler {
 pub struct Subresource {
     /// The path segment.
     pub name: &'static str,
-    /// What answers it.
+    /// Its handler.
     pub handler: Handler,
     /// Verbs, sorted.
     pub verbs: &'static [&'static str],
     /// Group, version and kind of its bodies, where they differ from the object's.
     pub body: Option<(&'static str, &'static str, &'static str)>,
-    /// It answers with text, or takes over the connection, where others answer with an object.
+    /// It responds with text or upgrades the connection, instead of returning an object.
     pub streams: bool,
 }
 
@@ -99,7 +99,7 @@ impl Subresource {
         streams: false,
     };
 
-    /// A token that says who the bearer is.
+    /// A bearer token for a ServiceAccount.
     pub const TOKEN: Subresource = Subresource {
         name: "token",
         handler: Handler::Token,
@@ -108,7 +108,7 @@ impl Subresource {
         streams: false,
     };
 
-    /// What a node's own server answers.
+    /// A proxy to the node's own server.
     pub const NODE_PROXY: Subresource = Subresource {
         name: "proxy",
         handler: Handler::NodeProxy,
@@ -117,7 +117,7 @@ impl Subresource {
         streams: true,
     };
 
-    /// What a pod serves over HTTP.
+    /// An HTTP proxy to a pod.
     pub const POD_PROXY: Subresource = Subresource {
         handler: Handler::PodProxy,
         verbs: &["create", "delete", "get", "patch", "update"],
@@ -125,7 +125,7 @@ impl Subresource {
         ..Subresource::NODE_PROXY
     };
 
-    /// What the pods of a Service serve over HTTP.
+    /// An HTTP proxy to the pods of a Service.
     pub const SERVICE_PROXY: Subresource =
         Subresource { body: Some(("", "v1", "ServiceProxyOptions")), ..Subresource::POD_PROXY };
 
@@ -169,7 +169,7 @@ impl Subresource {
         streams: false,
     };
 
-    /// Deleting the pod as far as its disruption budget allows.
+    /// Deletes the pod if its disruption budget allows it.
     pub const EVICTION: Subresource = Subresource {
         name: "eviction",
         handler: Handler::Eviction,
@@ -178,7 +178,7 @@ impl Subresource {
         streams: false,
     };
 
-    /// Containers that join the pod while it runs.
+    /// Containers that are added to the running pod.
     pub const EPHEMERAL_CONTAINERS: Subresource = Subresource {
         name: "ephemeralcontainers",
         handler: Handler::Part(Target::EphemeralContainers),
@@ -200,7 +200,7 @@ impl Subresource {
         streams: false,
     };
 
-    /// The finalizers that hold a namespace until its content is gone.
+    /// The finalizers that block deletion of a namespace until it is empty.
     pub const FINALIZE: Subresource = Subresource {
         name: "finalize",
         handler: Handler::Part(Target::Finalize),
@@ -210,7 +210,7 @@ impl Subresource {
     };
 }
 
-/// Names and abilities of a kind. Built by [`Declaration::of`] and the methods that follow it.
+/// Names and capabilities of a kind. Built by [`Declaration::of`] and the builder methods.
 #[derive(Clone, Debug)]
 pub struct Declaration {
     /// API group; empty for core.
@@ -225,17 +225,17 @@ pub struct Declaration {
     pub plural: String,
     /// `pod`.
     pub singular: String,
-    /// What people may type instead: `po`.
+    /// Abbreviations that users may type: `po`.
     pub short_names: Vec<String>,
     /// Sets of kinds this one belongs to: `all`.
     pub categories: Vec<String>,
-    /// Where its objects live.
+    /// Whether its objects are namespaced.
     pub scope: Scope,
     /// Verbs of the resource itself, sorted.
     pub verbs: &'static [&'static str],
     /// Paths below an object.
     pub subresources: Vec<Subresource>,
-    /// What names must look like.
+    /// The syntax of its objects' names.
     pub name_rule: NameRule,
     /// `metadata.generation` counts changes of the desired state.
     pub has_generation: bool,
@@ -245,37 +245,38 @@ pub struct Declaration {
     pub unconditional_update: bool,
     /// PUT creates when nothing is stored.
     pub create_on_update: bool,
-    /// An update may give it values that nobody sent, as addresses and ports: no field manager owns those.
+    /// An update may allocate values that the client did not send, such as addresses and ports. No field manager owns
+    /// those.
     pub is_given_values: bool,
-    /// DELETE answers with the object also when it is gone at once.
+    /// DELETE returns the object even if it is removed immediately.
     pub delete_returns_object: bool,
-    /// DELETE lets the object live on for a grace period (pods).
+    /// DELETE keeps the object for a grace period (pods).
     pub graceful_delete: bool,
-    /// A DELETE that names no propagation policy leaves the object's dependents (the oldest workloads).
+    /// A DELETE without a propagation policy orphans the object's dependents (the oldest workload kinds).
     pub orphans_by_default: bool,
-    /// The garbage collector follows its objects. Without it no propagation policy has an effect: nobody would
-    /// take the finalizer away.
+    /// The garbage collector tracks its objects. Otherwise propagation policies have no effect, because nothing would
+    /// remove the finalizer.
     pub is_collected: bool,
-    /// Names of the objects that live as long as the cluster: DELETE refuses them.
+    /// Names of the permanent objects, which cannot be deleted.
     pub undeletable: &'static [&'static str],
-    /// Warning for clients: stored, without effect yet.
+    /// Warning for clients that objects are stored but have no effect yet.
     pub inert: Option<&'static str>,
-    /// Warning with every answer: something else has taken its place.
+    /// Deprecation warning for every response.
     pub deprecation: Option<String>,
     /// Where its objects come from.
     pub origin: Origin,
-    /// The CustomResourceDefinition that makes the kind; `None` for built-in kinds.
+    /// The CustomResourceDefinition that defines the kind; `None` for built-in kinds.
     pub defined_by: Option<String>,
-    /// The uid and the generation of that definition when the kind was made of it.
+    /// The uid and generation of that definition when the kind was built from it.
     pub defined_at: Option<(String, i64)>,
-    /// The resourceVersion that the definition had then. It moves with labels and status too.
+    /// The definition's resourceVersion at that time. It also changes with labels and status.
     pub defined_in: Option<u64>,
-    /// The version in which the objects are stored, if a conversion webhook makes this version from it.
+    /// The storage version, if a conversion webhook produces this version from it.
     pub converted_from: Option<String>,
 }
 
 impl Declaration {
-    /// Names from the upstream type; the abilities most built-in kinds have.
+    /// Names from the upstream type, with the capabilities of most built-in kinds.
     pub fn of<T>(singular: &str) -> Declaration
     where
         T: ListableResource,
@@ -288,7 +289,7 @@ impl Declaration {
         }
     }
 
-    /// A kind of questions, from the upstream type.
+    /// The declaration of an unstored review kind, from the upstream type.
     pub fn of_review<T>(question: Question) -> Declaration
     where
         T: Resource,
@@ -353,7 +354,7 @@ impl Declaration {
         self
     }
 
-    /// Sets the paths below an object.
+    /// Sets the subresources.
     #[must_use]
     pub fn subresources(mut self, subresources: &[Subresource]) -> Declaration {
         self.subresources = subresources.to_vec();
@@ -373,7 +374,7 @@ impl Declaration {
 
 /// A scope of the upstream types that objects can have.
 pub trait KnownScope: ResourceScope {
-    /// The same as a value.
+    /// The scope as a value.
     const SCOPE: Scope;
 }
 

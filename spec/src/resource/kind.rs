@@ -30,33 +30,33 @@ pub trait Codec: Send + Sync {
         self.decode(stored)
     }
 
-    /// What a row of a table shows of a stored object, and field selectors ask for.
+    /// The part of a stored object that table rows and field selectors need.
     fn row(&self) -> Part {
         Part::WHOLE
     }
 
-    /// For a kind that is another form of a stored one: the stored bytes in this kind's fields, again beginning
-    /// with [`STORED_PREFIX`]. `None` when they are served as they are.
+    /// For a view of another stored kind: converts the stored bytes to this kind's fields, again beginning with
+    /// [`STORED_PREFIX`]. `None` if they are served unchanged.
     fn served(&self, _stored: &[u8]) -> Option<Vec<u8>> {
         None
     }
 
-    /// For a kind that is another form of a stored one: gives an object that is to replace `old` what this form has no fields for.
+    /// For a view of another stored kind: copies from `old` the fields that this view cannot represent.
     fn carry_over(&self, _object: &mut dyn Object, _old: &dyn Object) {}
 
-    /// What only the codec of a custom kind knows.
+    /// The schema, if this is the codec of a custom kind.
     fn custom(&self) -> Option<&dyn CustomSchema> {
         None
     }
 }
 
-/// The schema of a custom kind, which no table has.
+/// The schema of a custom kind, which is not in the built-in schema table.
 pub trait CustomSchema {
     /// The fields and how they merge.
     fn message(&self) -> MessageRef<'_>;
-    /// Fields of a body that should not be there.
+    /// The unknown and duplicate fields of a body.
     fn findings(&self, json: &[u8]) -> Result<Findings, DecodeError>;
-    /// The schema as OpenAPI documents hold it, without what all objects have.
+    /// The schema for OpenAPI documents, without `metadata`.
     fn openapi(&self) -> serde_json::Value;
 }
 
@@ -73,15 +73,15 @@ impl<T: Resource> Codec for Upstream<T> {
     }
 }
 
-/// How the head of a served object ends: its resourceVersion follows.
+/// The end of a served object's head; the resourceVersion follows.
 const VERSION_FIELD: &[u8] = br#""resourceVersion":""#;
 
-/// How an item of a list of a built-in kind begins.
+/// The prefix of a list item of a built-in kind.
 const ITEM_HEAD: &[u8] = br#"{"metadata":{"resourceVersion":""#;
 
 static SERIAL: AtomicU64 = AtomicU64::new(0);
 
-/// A kind as generic code sees it. Names and abilities are those of its [`Declaration`].
+/// A type-erased kind. Its names and capabilities are those of its [`Declaration`].
 pub struct Kind {
     declaration: Declaration,
     columns: Vec<Column>,
@@ -91,7 +91,7 @@ pub struct Kind {
     root: String,
     is_view: bool,
     codec: Box<dyn Codec>,
-    /// What the table of facts has; looked up when first asked for, since the table is read then.
+    /// The kind's message in the schema table. Looked up lazily, because the first lookup parses the table.
     built_in: OnceLock<Option<MessageRef<'static>>>,
     serial: u64,
 }
@@ -122,7 +122,7 @@ impl<'a> From<&'a Kind> for GroupKind<'a> {
     }
 }
 
-/// The two fields that say what a body is.
+/// The two fields that identify a body's type.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
 struct TypeMeta {
@@ -137,7 +137,7 @@ impl Kind {
         Kind::new(T::declaration(), T::columns(), selectable, Box::new(Upstream::<T>(PhantomData)))
     }
 
-    /// A kind with a codec of its own, for objects that are no upstream type.
+    /// A kind with its own codec, for objects that have no upstream type.
     pub fn new(
         declaration: Declaration,
         columns: Vec<Column>,
@@ -168,7 +168,7 @@ impl Kind {
         }
     }
 
-    /// This kind as another form of the objects of `stored`.
+    /// Makes this kind a view of the objects of `stored`.
     #[must_use]
     pub fn stored_as(mut self, stored: &Kind) -> Kind {
         self.root.clone_from(&stored.root);
@@ -176,7 +176,7 @@ impl Kind {
         self
     }
 
-    /// True when the objects are stored as those of another kind, where whoever counts or copies them finds them.
+    /// True when the objects are stored under another kind, through which they are counted and copied.
     pub fn is_view(&self) -> bool {
         self.is_view
     }
@@ -186,7 +186,7 @@ impl Kind {
         self.origin == Origin::Stored && !self.is_view()
     }
 
-    /// Tells this kind from every other of the process, also from one of the same name before its schema changed.
+    /// Unique among the kinds of this process, including earlier schemas of the same kind.
     pub fn serial(&self) -> u64 {
         self.serial
     }
@@ -196,7 +196,7 @@ impl Kind {
         self.codec.custom().map(CustomSchema::message).or_else(|| self.strategic())
     }
 
-    /// The same for a strategic merge patch, which custom kinds do not take.
+    /// The same for a strategic merge patch, which custom kinds do not support.
     pub fn strategic(&self) -> Option<MessageRef<'_>> {
         *self.built_in.get_or_init(|| match self.codec.custom() {
             None => schema::message(&self.group, &self.version, &self.kind),
@@ -204,12 +204,12 @@ impl Kind {
         })
     }
 
-    /// The schema of a custom kind as OpenAPI documents hold it; `None` for a built-in one.
+    /// The schema of a custom kind for OpenAPI documents; `None` for a built-in kind.
     pub fn custom_openapi(&self) -> Option<serde_json::Value> {
         self.codec.custom().map(CustomSchema::openapi)
     }
 
-    /// Fields of a body that should not be there; `None` when nothing is known of the kind's fields.
+    /// The unknown and duplicate fields of a body; `None` if the kind has no schema.
     ///
     /// # Errors
     /// The body is not JSON, or a field of a built-in kind has a value of a wrong type.
@@ -226,17 +226,17 @@ impl Kind {
         &self.api_version
     }
 
-    /// Columns of the server-made table.
+    /// Columns of the server-side table.
     pub fn columns(&self) -> &[Column] {
         &self.columns
     }
 
-    /// What may stand in a field selector besides `metadata.name` and `metadata.namespace`.
+    /// The field selector labels besides `metadata.name` and `metadata.namespace`.
     pub fn selectable(&self) -> &[String] {
         &self.selectable
     }
 
-    /// Whether `label` may stand in a field selector.
+    /// Whether `label` is allowed in a field selector.
     pub fn knows_field(&self, label: &str) -> bool {
         matches!(label, "metadata.name" | "metadata.namespace")
             || self.selectable.iter().any(|known| known == label)
@@ -247,9 +247,9 @@ impl Kind {
         self.scope == Scope::Namespaced
     }
 
-    /// Reads a request body: JSON, with or without `kind` and `apiVersion`. Unknown fields are dropped.
+    /// Decodes a request body: JSON, with or without `kind` and `apiVersion`. Unknown fields are dropped.
     ///
-    /// A body that is another kind, is not JSON or holds a wrong type is a BadRequest that says where.
+    /// A body that is another kind, is not JSON or has a value of a wrong type is a BadRequest that names the location.
     pub fn decode(&self, json: &[u8]) -> Result<Box<dyn Object>, Status> {
         if self.defined_by.is_none() && has_too_many_items(json) {
             let why = format!("the lists of a {} may hold at most {ITEMS_MAX} objects in total", self.kind);
@@ -259,7 +259,7 @@ impl Kind {
         self.codec.decode(&json).map_err(|error| self.explain(&json, &error))
     }
 
-    /// The JSON of an object in [its one spelling](crate::decode::canonical). Custom kinds keep what they are given.
+    /// The JSON of an object in [canonical form](crate::decode::canonical). Objects of custom kinds are left unchanged.
     pub fn canonical<'j>(&self, json: &'j [u8]) -> Cow<'j, [u8]> {
         self.strategic().map_or(Cow::Borrowed(json), |message| canonical(json, message))
     }
@@ -274,14 +274,14 @@ impl Kind {
         self.decode(&serde_json::to_vec(tree).expect("a JSON tree can be written"))
     }
 
-    /// Reads stored bytes; `revision` becomes the object's resourceVersion.
+    /// Decodes stored bytes; `revision` becomes the object's resourceVersion.
     ///
-    /// An error is damage or a newer version's data, never a client's fault.
+    /// An error means corruption or data from a newer version, never a client's fault.
     pub fn decode_stored(&self, stored: &[u8], revision: u64) -> Result<Box<dyn Object>, serde_json::Error> {
         self.decode_part(stored, revision, Part::WHOLE)
     }
 
-    /// The same as far as `part` says; other fields are missing.
+    /// Decodes only the fields in `part`.
     pub fn decode_part(
         &self,
         stored: &[u8],
@@ -299,8 +299,8 @@ impl Kind {
         Ok(object)
     }
 
-    /// The same as this release would have stored it, so that what an earlier one spelled otherwise, or gave no default,
-    /// does not look changed beside a new object.
+    /// Decodes in canonical form and with defaults, so that an object stored by an earlier release does not appear
+    /// changed when compared with a new one.
     pub fn decode_to_compare(
         &self,
         stored: &[u8],
@@ -314,7 +314,7 @@ impl Kind {
         Ok(object)
     }
 
-    /// The same as far as a row of a table shows it and field selectors ask for it; other fields may be missing.
+    /// Decodes the fields that table rows and field selectors need; others may be missing.
     pub fn decode_row(&self, stored: &[u8], revision: u64) -> Result<Box<dyn Object>, serde_json::Error> {
         self.decode_part(stored, revision, self.codec.row())
     }
@@ -335,7 +335,7 @@ impl Kind {
         }
         let text = error.to_string();
         let why = match (locate::path_of(json, error), text.rsplit_once(" at line ")) {
-            // The path says where better than line and column do.
+            // The path is a more useful location than line and column.
             (path, Some((why, _))) if !path.is_empty() => format!("{path}: {why}"),
             _ => text,
         };
@@ -352,8 +352,8 @@ impl Kind {
         json
     }
 
-    /// Appends the stored bytes as [`Kind::object_json`] makes them; without a resourceVersion for an object that
-    /// has none, as in the answer to a dry run.
+    /// Appends the stored bytes in the form of [`Kind::object_json`]. `revision` is `None` for an object without a
+    /// resourceVersion, as in the response to a dry run.
     pub fn append_object(&self, json: &mut Vec<u8>, stored: &[u8], revision: Option<u64>) {
         let served = self.served(stored);
         let stored = served.as_deref().unwrap_or(stored);
@@ -376,12 +376,12 @@ impl Kind {
         append(list, head, stored, revision);
     }
 
-    /// How the store keys of all objects begin.
+    /// The common prefix of all its objects' store keys.
     pub fn root(&self) -> &str {
         &self.root
     }
 
-    /// True when objects are served as they are stored: all but custom ones and other forms of a stored kind.
+    /// True when objects are served as stored: all kinds except custom ones and views.
     pub fn is_served_as_stored(&self) -> bool {
         !self.is_view && self.codec.custom().is_none()
     }
@@ -413,8 +413,8 @@ impl Kind {
     }
 }
 
-/// Objects in all lists of one object of a built-in kind. Three bytes of a body are kilobytes of such an item, and some lists are
-/// checked item against item.
+/// Maximum total number of objects in the lists of one built-in object. Three bytes of a body can decode to an item of
+/// kilobytes, and some lists are validated pairwise.
 const ITEMS_MAX: usize = 20_000;
 
 fn has_too_many_items(json: &[u8]) -> bool {

@@ -1,4 +1,4 @@
-//! Where in a body a decoding error lies: from the parser's line and column to a field path.
+//! Converts the line and column of a decoding error to a field path.
 //!
 //! Only failed requests pay for it: the body is scanned once more up to the error.
 
@@ -41,7 +41,7 @@ pub(super) fn path_of(json: &[u8], error: &serde_json::Error) -> String {
         at += 1;
     }
     if end > 0 && json[end - 1] == b'[' {
-        // The list itself was not wanted; none of its items has been looked at.
+        // The error is about the list itself; none of its items was read.
         frames.pop();
     }
     render(&frames)

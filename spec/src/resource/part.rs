@@ -1,9 +1,9 @@
-//! Reading a part of an object. A row of a table, or a controller, needs few of an object's fields, and reading the others
-//! takes most of the time: they are left out of the text before it is decoded.
+//! Partial decoding. A table row or a controller needs few of an object's fields, and decoding the others takes most of
+//! the time, so they are removed from the text first.
 
 use crate::decode::cursor::{Cursor, Fault, Start};
 
-/// Which fields of a value are read, each with those within it. A list's items are each read so.
+/// A selection of fields, each with its own nested selection. For a list, it applies to each item.
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
     fields: &'static [(&'static str, Part)],
@@ -12,7 +12,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// All of it.
+    /// The whole value.
     pub const WHOLE: Part = Part { fields: &[], others: true };
 
     /// These fields and no others.
@@ -20,7 +20,7 @@ impl Part {
         Part { fields, others: false }
     }
 
-    /// Of these fields a part, and all others.
+    /// The given parts of these fields, and all other fields whole.
     pub const fn with_others(fields: &'static [(&'static str, Part)]) -> Part {
         Part { fields, others: true }
     }
@@ -30,12 +30,12 @@ impl Part {
         self.others && self.fields.is_empty()
     }
 
-    /// The part of `json`, which is valid.
+    /// Extracts the part from `json`, which should be valid.
     pub fn of(self, json: &str) -> String {
         let mut out = String::with_capacity(json.len() / 2);
         match copy(&mut Cursor::new(json), &mut out, self, 0) {
             Ok(()) => out,
-            // Whoever reads it says what is wrong with it.
+            // The decoder will report the error.
             Err(_) => json.to_owned(),
         }
     }
@@ -85,7 +85,7 @@ fn members(cursor: &mut Cursor<'_>, out: &mut String, part: Part, depth: usize) 
     Ok(())
 }
 
-/// `begin` is where the first member or item stands.
+/// `begin` is the offset of the first member or item.
 fn separate(out: &mut String, begin: usize) {
     if out.len() > begin {
         out.push(',');

@@ -1,13 +1,12 @@
-//! The stored form of an object: its JSON without `kind`, `apiVersion` and `metadata.resourceVersion`, metadata
-//! first.
+//! The stored form of an object: its JSON without `kind`, `apiVersion` and `metadata.resourceVersion`, metadata first.
 //!
-//! Those three are spliced in when an object is served, so that a LIST or a WATCH never parses. The upstream
-//! types write their fields in alphabetical order, metadata somewhere among them; the serializer here writes a
-//! struct's fields straight to bytes and leaves some out, so two passes give the wanted order without a tree.
+//! Those three are spliced in when an object is served, so that a LIST or a WATCH never parses. The upstream types
+//! write their fields in alphabetical order, with metadata among them. The serializer here writes a struct's fields
+//! straight to bytes and can skip some, so two passes give the required order without a tree.
 //!
-//! Who owns which field (`metadata.managedFields`) stands before all other metadata and is no part of the typed
-//! object: reading would make a tree of it each time, and nothing but the account itself looks into it. A tab, which
-//! JSON allows between tokens and nowhere else, marks where it ends.
+//! `metadata.managedFields` comes before all other metadata and is not part of the typed object: decoding would build a
+//! tree of it each time, and only field ownership tracking reads it. A tab, which JSON allows only between tokens,
+//! marks its end.
 
 use std::borrow::Cow;
 
@@ -17,16 +16,16 @@ use serde::ser::{Impossible, Serialize, SerializeStruct, Serializer};
 
 use crate::decode::cursor::{Cursor, Inside, Start};
 
-/// How every stored object begins; always followed by a field of the metadata, never by `}`.
+/// The prefix of every stored object; always followed by a field of the metadata, never by `}`.
 pub const STORED_PREFIX: &[u8] = br#"{"metadata":{"#;
 
-/// How a stored object begins for which an account of its owners is kept.
+/// The prefix of a stored object that has managed fields.
 const MANAGED_PREFIX: &[u8] = br#"{"metadata":{"managedFields":"#;
 
-/// What follows the account.
+/// The terminator of the managed fields.
 const MANAGED_END: &[u8] = b"\t,";
 
-/// A stored object and the account of its owners, apart.
+/// A stored object with its managed fields separated out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Split<'a> {
     /// `metadata.managedFields`, as JSON.
@@ -35,14 +34,14 @@ pub struct Split<'a> {
     pub plain: Cow<'a, [u8]>,
 }
 
-/// The account of a stored object, and what follows it; `None` where none is kept.
+/// The managed fields of a stored object and the bytes after them; `None` if it has none.
 fn account(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = stored.strip_prefix(MANAGED_PREFIX)?;
     let end = memchr::memchr(MANAGED_END[0], rest)?;
     Some((&rest[..end], &rest[end..]))
 }
 
-/// Takes a stored object apart.
+/// Separates a stored object from its managed fields.
 pub fn split(stored: &[u8]) -> Split<'_> {
     let parts = account(stored).and_then(|(managed, rest)| {
         let managed = std::str::from_utf8(managed).ok()?;
@@ -56,12 +55,12 @@ pub fn split(stored: &[u8]) -> Split<'_> {
     }
 }
 
-/// The `metadata` of a stored object, braces included, with the account of its owners.
+/// The `metadata` of a stored object, including its braces and managed fields.
 pub fn metadata(stored: &[u8]) -> &[u8] {
     &stored[STORED_PREFIX.len() - 1..end_of_metadata(stored).unwrap_or(stored.len())]
 }
 
-/// The same without the account.
+/// The same without the managed fields.
 pub fn plain_metadata(stored: &[u8]) -> Cow<'_, [u8]> {
     let metadata = metadata(stored);
     let Some((_, rest)) = account(stored) else { return Cow::Borrowed(metadata) };
@@ -84,7 +83,7 @@ fn end_of_metadata(stored: &[u8]) -> Option<usize> {
     Some(begin + cursor.position())
 }
 
-/// Among the metadata of a stored object, behind the account, and where the cursor's text begins.
+/// A cursor inside the metadata of a stored object, after the managed fields, and the offset of the cursor's text.
 fn in_metadata(stored: &[u8]) -> Option<(Cursor<'_>, Inside, usize)> {
     let account = account(stored).map(|(_, rest)| rest);
     let metadata = account.or_else(|| stored.get(STORED_PREFIX.len() - 1..))?;
@@ -93,9 +92,9 @@ fn in_metadata(stored: &[u8]) -> Option<(Cursor<'_>, Inside, usize)> {
     Some((cursor, inside, stored.len() - metadata.len()))
 }
 
-/// Calls `visit` with each label of a stored object, and reads no further than to the last.
+/// Calls `visit` with each label of a stored object, and stops reading after the last.
 pub fn visit_labels<'s>(stored: &'s [u8], mut visit: impl FnMut(&'s str, &'s str)) {
-    // What is no stored object has none.
+    // Bytes that are not a stored object have no labels.
     let _ = find_labels(stored, &mut visit);
 }
 
@@ -112,15 +111,15 @@ fn find_labels<'s>(stored: &'s [u8], visit: &mut impl FnMut(&'s str, &'s str)) -
             if cursor.start().ok()? != Start::String {
                 return None;
             }
-            // Neither names nor values of labels have anything to escape.
+            // Label keys and values never need escaping.
             visit(key.raw, cursor.string().ok()?.raw);
         }
     }
     Some(())
 }
 
-/// The string at a path of field names (`spec.nodeName`) in a stored object; empty if the object has no such field. `None` if it is
-/// no stored object, or has something else there.
+/// The string at a path of field names (`spec.nodeName`) in a stored object; empty if the field is absent. `None` if
+/// the bytes are not a stored object, or the value is not a string.
 pub fn text_at<'s>(stored: &'s [u8], path: &str) -> Option<Cow<'s, str>> {
     let (mut cursor, mut inside, _) = in_metadata(stored)?;
     let mut names = path.split('.').peekable();
@@ -145,7 +144,7 @@ pub fn text_at<'s>(stored: &'s [u8], path: &str) -> Option<Cow<'s, str>> {
     Some(Cow::Borrowed(""))
 }
 
-/// Puts a stored object together with the account of its owners.
+/// Inserts managed fields into a stored object.
 pub fn join(plain: Vec<u8>, managed: Option<&str>) -> Vec<u8> {
     let Some(managed) = managed else { return plain };
     let rest = plain.strip_prefix(STORED_PREFIX).expect("stored objects begin with their metadata");
@@ -164,7 +163,7 @@ pub(crate) fn encode<T: Metadata<Ty = ObjectMeta> + Serialize>(object: &T) -> Ve
     out
 }
 
-/// The stored bytes of an object of no upstream type: its metadata, with a name, and its other fields.
+/// The stored bytes of an object without an upstream type, from its metadata, which has a name, and its other fields.
 pub(crate) fn encode_parts(
     meta: &ObjectMeta,
     fields: &serde_json::Map<String, serde_json::Value>,

@@ -1,4 +1,4 @@
-//! The stored form, the steps of a write, and what must hold for every kind.
+//! Tests of the stored form, the steps of a write, and the invariants of every kind.
 
 mod manifests;
 mod refusals;
@@ -20,7 +20,7 @@ use crate::status::Status;
 use crate::testing::protobuf::protobuf_body;
 use crate::testing::{body, create, decoded, now};
 
-/// Takes out zeros and what has no content: clients in Go send some of it though nobody set it.
+/// Removes zero and empty values, some of which Go clients send although they were not set.
 fn drop_empty(tree: &mut Value) {
     match tree {
         Value::Object(fields) => {
@@ -66,7 +66,7 @@ fn every_row_has_a_cell_to_each_column() {
     }
 }
 
-/// What must hold for any object, however broken, of any kind.
+/// Checks the invariants that hold for any object of any kind, valid or not.
 fn check_laws(kind: &Kind, tree: &Value) {
     let Ok(mut object) = kind.decode_value(tree) else { return };
     object.meta_mut().name = Some("a".to_owned());
@@ -89,7 +89,7 @@ fn check_laws(kind: &Kind, tree: &Value) {
     check_forms(kind, again.as_ref(), &once);
 }
 
-/// Where the stored text tells whether an object is selected, it tells what the object does.
+/// If a field selector can be evaluated on the stored text, the result must match that on the decoded object.
 fn check_selection(kind: &Kind, object: &dyn Object, stored: &[u8], label: &str) {
     let own = object.field(label).unwrap_or_default();
     let own = own.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
@@ -102,7 +102,7 @@ fn check_selection(kind: &Kind, object: &dyn Object, stored: &[u8], label: &str)
     }
 }
 
-/// The two spliced forms are what the whole object would be written as.
+/// The two spliced forms must equal the serialization of the whole object.
 fn check_forms(kind: &Kind, object: &dyn Object, stored: &[u8]) {
     assert!(stored.starts_with(STORED_PREFIX));
     let mut wanted: Value = serde_json::from_slice(stored).unwrap();
@@ -133,7 +133,7 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap()
 }
 
-/// Takes out the part of the tree that `pick` comes upon, counting all parts in order.
+/// Removes the node at index `pick`, counting all nodes of the tree in order.
 fn remove(tree: &mut Value, pick: &mut usize) -> bool {
     let children: Vec<&mut Value> = match tree {
         Value::Object(fields) => {

@@ -1,8 +1,8 @@
-//! What every write does to an object, whatever its kind.
+//! The steps of every write, for any kind.
 //!
-//! Follows `k8s.io/apiserver/pkg/registry/rest` (BeforeCreate, BeforeUpdate): the caller decodes, prepares the
-//! object, runs admission, calls the `validate_` function, and commits the stored form compared
-//! against the revision it read. Time, uid and seed are arguments.
+//! Follows `k8s.io/apiserver/pkg/registry/rest` (BeforeCreate, BeforeUpdate): the caller decodes, prepares the object,
+//! runs admission, calls the `validate_` function, and commits the stored form conditionally on the revision that it
+//! read. Time, uid and seed are arguments.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -12,23 +12,23 @@ use crate::field_error::{FieldErrors, Path};
 use crate::meta;
 use crate::status::Status;
 
-/// What the server gives a new object.
+/// The values that the server assigns to a new object.
 #[derive(Clone, Debug)]
 pub struct NewObject<'a> {
     /// Namespace of the request; empty for cluster-scoped kinds.
     pub namespace: &'a str,
     /// The object's uid, a fresh UUID.
     pub uid: String,
-    /// When.
+    /// The creation time.
     pub now: Timestamp,
-    /// Chooses the suffix of a generated name; another seed on each try.
+    /// Seeds the suffix of a generated name. Use a new seed for each attempt.
     pub name_seed: u64,
 }
 
-/// A new object as its maker owns it: system metadata, generated name and defaults. The kind's own rules
-/// ([`Object::prepare_create`]) come next.
+/// Sets the system metadata, generated name and defaults of a new object. The result is what its creator owns; the
+/// kind's own rules ([`Object::prepare_create`]) come next.
 ///
-/// May be called again with another seed after a name clash, on a copy from before the first call.
+/// After a name collision it may be called again with another seed, on a copy from before the first call.
 pub fn begin_create(kind: &Kind, object: &mut dyn Object, new: NewObject<'_>) -> Result<(), Status> {
     let meta = object.meta_mut();
     match_namespace(kind, meta, new.namespace)?;
@@ -62,8 +62,8 @@ pub fn validate_create(kind: &Kind, object: &dyn Object) -> Result<(), Status> {
     to_result(kind, object, &errors)
 }
 
-/// A changed object before admission: what this request may not change is taken from `old`, the stored object
-/// (with its resourceVersion), and the generation moves if the desired state did.
+/// Prepares a changed object for admission. Fields that this request may not change are restored from `old`, the stored
+/// object (with its resourceVersion), and the generation is incremented if the desired state changed.
 ///
 /// A stale resourceVersion or uid is a Conflict.
 pub fn prepare_update(
@@ -96,7 +96,7 @@ pub fn prepare_update(
     kind.carry_over(object, old);
     object.set_defaults();
     object.prepare_update(old, target);
-    // Neither where a pod runs nor what is noted with a status is what an author wants.
+    // Binding and status updates do not change the desired state.
     let wanted = !matches!(target, Target::Binding | Target::Status);
     if kind.has_generation && wanted && object.generation_moves(old) {
         object.meta_mut().generation = Some(old.meta().generation.unwrap_or(0) + 1);
@@ -116,7 +116,7 @@ pub fn validate_update(
     finalizers(kind, object, &mut errors);
     object.validate_change(old, target, &mut errors);
     if !errors.is_empty() && kind.defined_by.is_none() {
-        // What was taken before there was a rule against it may stay. Custom kinds see to that value by value.
+        // Errors that the stored object already has are tolerated. Custom kinds handle that per value.
         let mut known = FieldErrors::new();
         old.validate(&mut known);
         errors.remove(&known);
@@ -124,8 +124,8 @@ pub fn validate_update(
     to_result(kind, object, &errors)
 }
 
-/// Controllers hand in objects that were never [spelled as Go does](crate::decode::canonical), with the last finalizer
-/// or owner taken out. An owner that is named twice in a row is one.
+/// Controllers pass objects that are not in [canonical form](crate::decode::canonical), with the last finalizer or
+/// owner removed. Consecutive duplicate owners are merged.
 fn drop_empty(meta: &mut ObjectMeta) {
     meta.owner_references.iter_mut().for_each(Vec::dedup);
     meta.finalizers.take_if(|all| all.is_empty());
@@ -142,7 +142,7 @@ fn finalizers(kind: &Kind, object: &dyn Object, errors: &mut FieldErrors) {
     }
 }
 
-/// Times in metadata have no fraction; cutting it here makes an object equal to itself read back.
+/// Metadata times have whole seconds. Truncating here makes an object equal to itself when read back.
 fn whole_seconds(now: Timestamp) -> Timestamp {
     Timestamp::from_second(now.as_second()).expect("a timestamp's own second is in range")
 }

@@ -1,4 +1,4 @@
-//! Whether a node is one that a pod's selector or affinity names.
+//! Matches nodes against a pod's node selector and affinity.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 
 type StringMap = BTreeMap<String, String>;
 
-/// True when the node has the labels that a pod insists on by its `selector` and its `affinity`.
+/// True when the node satisfies a pod's `selector` and required `affinity`.
 pub fn admits(selector: &StringMap, affinity: Option<&NodeAffinity>, node: &str, labels: &StringMap) -> bool {
     let selected = selector.iter().all(|(key, value)| labels.get(key) == Some(value));
     let required =
@@ -16,7 +16,7 @@ pub fn admits(selector: &StringMap, affinity: Option<&NodeAffinity>, node: &str,
     selected && required.is_none_or(|selector| is_any(selector, node, labels))
 }
 
-/// True when the node has the name and the labels that the pod insists on.
+/// True when the node has the name and the labels that the pod requires.
 pub fn selects(spec: &PodSpec, node: &Node) -> bool {
     let none = StringMap::new();
     let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());

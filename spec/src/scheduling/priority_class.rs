@@ -1,4 +1,4 @@
-//! PriorityClass: a name for how much a pod matters.
+//! PriorityClass: a named pod priority.
 //!
 //! Rules: `pkg/apis/scheduling/validation` (ValidatePriorityClass); columns: `pkg/printers/internalversion`.
 
@@ -10,7 +10,7 @@ use crate::resource::{Declaration, Resource, Target};
 use crate::table::{Cell, Column, ColumnType, age};
 use crate::{defaults, validation};
 
-/// What users' pods may have at most; the system's own are above.
+/// The highest user-defined priority; the system classes are above it.
 const VALUE_MAX: i32 = 1_000_000_000;
 /// The classes of every cluster: name and value.
 pub const SYSTEM: [(&str, i32); 2] =
@@ -88,7 +88,7 @@ impl Resource for PriorityClass {
     }
 }
 
-/// How a class with a name of the system differs from the one that has it.
+/// Why a class with a reserved name does not match the system class of that name, if it does not.
 fn unlike_system(name: &str, class: &PriorityClass) -> Option<String> {
     let Some((_, value)) = SYSTEM.iter().find(|(known, _)| *known == name) else {
         return Some(format!("{name} is not a known system priority class"));

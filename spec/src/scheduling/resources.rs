@@ -1,4 +1,4 @@
-//! Amounts of what nodes have and pods ask for. The scheduler and the nodes count by the same sum.
+//! Node capacity and pod requests. The scheduler and the nodes share this arithmetic.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,19 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::quantity::Amount;
 
-/// What a container without request counts for when nodes are compared, so that a node full of such pods does not
-/// look empty: Kubernetes' numbers.
+/// The amounts assumed for a container without requests when nodes are scored, so that a node full of such pods does
+/// not look empty. The values are Kubernetes'.
 const UNSTATED_CPU_MILLI: i128 = 100;
 const UNSTATED_MEMORY_BYTES: i128 = 200 * 1024 * 1024;
 
-/// Amounts of each resource. Missing means zero. Wide enough for any sum of what specs may name.
+/// Amounts of each resource. Missing means zero. The integers are wide enough for any sum of valid requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Resources {
     /// Thousandths of a core.
     pub cpu_milli: i128,
-    /// Of `memory`.
+    /// The `memory` resource.
     pub memory_bytes: i128,
-    /// Of `ephemeral-storage`.
+    /// The `ephemeral-storage` resource.
     pub storage_bytes: i128,
     /// Other resources by name (devices, huge pages), in whole units.
     pub other: BTreeMap<String, i128>,
@@ -28,7 +28,7 @@ pub struct Resources {
 type Quantities = BTreeMap<String, Quantity>;
 
 impl Resources {
-    /// From an API map. What is no number counts as zero; validation keeps it out.
+    /// Converts an API resource map. An invalid quantity counts as zero; validation rejects those.
     pub fn of(quantities: Option<&Quantities>) -> Resources {
         let mut resources = Resources::default();
         for (name, quantity) in quantities.into_iter().flatten() {
@@ -61,7 +61,7 @@ impl Resources {
         }
     }
 
-    /// Takes `less` from each amount.
+    /// Subtracts `less` from each amount.
     pub fn subtract(&mut self, less: &Resources) {
         self.cpu_milli -= less.cpu_milli;
         self.memory_bytes -= less.memory_bytes;
@@ -71,7 +71,7 @@ impl Resources {
         }
     }
 
-    /// Takes those amounts that a pod may name as a whole: cpu, memory and huge pages.
+    /// Replaces the amounts that can be set at pod level: CPU, memory and huge pages.
     fn replace(&mut self, whole: &Quantities) {
         let named = Resources::of(Some(whole));
         if whole.contains_key("cpu") {
@@ -95,20 +95,20 @@ impl Resources {
     }
 }
 
-/// What a pod asks for, exactly and as it counts in comparisons.
+/// A pod's resource requests, both as stated and as used for scoring.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
     /// As stated.
     pub stated: Resources,
-    /// cpu with a default for each container that states none.
+    /// CPU, with a default for each container that requests none.
     pub counted_cpu_milli: i128,
-    /// The same of memory.
+    /// The same for memory.
     pub counted_memory_bytes: i128,
 }
 
 impl Request {
-    /// All containers together, or the largest init container if that asks for more; sidecars run beside both. What
-    /// the pod asks for as a whole counts in their place.
+    /// The sum of all containers, or the largest init container if that is more; sidecars are added to both. Pod-level
+    /// requests take precedence.
     pub fn of(pod: &Pod) -> Request {
         let Some(spec) = &pod.spec else { return Request::default() };
         let mut stated = total(&spec.containers, spec.init_containers.as_deref(), requests);

@@ -30,7 +30,7 @@ pub fn repels(taint: &Taint) -> bool {
     matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
 }
 
-/// How many taints of the node ask the pod to go elsewhere if it can.
+/// The number of `PreferNoSchedule` taints that the pod does not tolerate.
 pub fn discouraging(taints: &[Taint], tolerations: &[Toleration]) -> i64 {
     let discouraging =
         taints.iter().filter(|taint| taint.effect == "PreferNoSchedule" && !is_tolerated(taint, tolerations));

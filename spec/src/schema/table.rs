@@ -18,7 +18,7 @@ use super::{
 
 const TEXT: &str = include_str!("table.txt");
 
-/// A message of the text whose fields are not yet put together.
+/// A message of the table whose fields are not yet resolved.
 struct Draft<'t> {
     package: &'t str,
     group_version: &'t str,
@@ -97,8 +97,8 @@ impl Draft<'_> {
     }
 }
 
-/// The JSON fields of a message with their tags: its own, and those of the messages it takes in, which have no tag of
-/// their own here.
+/// Collects a message's JSON fields with their tags: its own, and those of inlined messages, which have no tag of their
+/// own here.
 fn collect(position: usize, rows: &[Vec<Row>], fields: &mut Vec<(u32, Field)>, wire: &mut Vec<(u32, Wire)>) {
     for row in &rows[position] {
         match row.field.kind {
@@ -147,7 +147,7 @@ impl Row {
     }
 }
 
-/// `apiVersion` or `kind`: an optional string, and nothing else to say.
+/// `apiVersion` or `kind`: a plain optional string.
 fn type_meta_field(name: &str) -> Field {
     Field {
         name: name.into(),

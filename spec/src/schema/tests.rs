@@ -1,4 +1,4 @@
-//! The table's facts, checked where a mistake would show first.
+//! Spot checks of the schema table, where a mistake would show first.
 
 use super::*;
 

@@ -7,7 +7,8 @@ use crate::resource::{self, Kind, Object};
 use crate::schema::Type;
 use crate::status::Status;
 
-/// Terms that are looked up in the stored text at most. Each reads it anew, so for more it is quicker to decode it.
+/// Maximum number of terms to look up in the stored text. Each lookup scans it again, so with more terms decoding is
+/// faster.
 const LOOKED_UP_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,19 +16,19 @@ struct Term {
     label: String,
     value: String,
     equal: bool,
-    /// `"name":"value"` as a stored object with that value has it; `None` if only the decoded object tells.
+    /// `"name":"value"` as it appears in a stored object with that value; `None` if the object must be decoded.
     member: Option<String>,
 }
 
-/// Conditions on fields, all of which must hold. Only labels the kind knows occur in it.
+/// Conditions on fields, all of which must hold. It contains only labels that the kind supports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSelector {
     terms: Vec<Term>,
 }
 
 impl FieldSelector {
-    /// Understands `a=b`, `a==b` and `a!=b` joined by commas, `\` escaping `,`, `=` and itself in values; empty
-    /// matches everything. A label the kind does not know is an error.
+    /// Parses `a=b`, `a==b` and `a!=b` joined by commas, `\` escaping `,`, `=` and itself in values; empty matches
+    /// everything. A label that the kind does not support is an error.
     pub fn parse(text: &str, kind: &Kind) -> Result<FieldSelector, Status> {
         let mut selector = FieldSelector::parse_any(text)?;
         if let Some(term) = selector.terms.iter().find(|term| !kind.knows_field(&term.label)) {
@@ -55,12 +56,12 @@ impl FieldSelector {
         Ok(FieldSelector { terms })
     }
 
-    /// True when the selector narrows nothing.
+    /// True when the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.terms.is_empty()
     }
 
-    /// The value that `label` must have, if the selector says so: with `metadata.name` the answer is one object.
+    /// The value that the selector requires for `label`, if any. For `metadata.name`, at most one object matches.
     pub fn exact(&self, label: &str) -> Option<&str> {
         self.terms.iter().find(|term| term.equal && term.label == label).map(|term| term.value.as_str())
     }
@@ -73,7 +74,7 @@ impl FieldSelector {
         })
     }
 
-    /// The same of an object in its stored form, without decoding it. `None`: ask [`FieldSelector::matches`].
+    /// Matches an object in its stored form, without decoding it. On `None`, use [`FieldSelector::matches`].
     pub fn matches_stored(&self, stored: &[u8]) -> Option<bool> {
         let mut is_known = true;
         for term in &self.terms {
@@ -89,14 +90,15 @@ impl FieldSelector {
 impl Term {
     fn holds_in(&self, stored: &[u8]) -> Option<bool> {
         let member = self.member.as_ref()?;
-        // Most objects are those of other nodes and owners: that the text is nowhere in them is told many times sooner.
+        // Most objects belong to other nodes or owners, and a substring search rules them out many times faster.
         let may_have = self.value.is_empty() || memmem::find(stored, member.as_bytes()).is_some();
         let has = may_have && resource::text_at(stored, &self.label)? == self.value;
         Some(has == self.equal)
     }
 }
 
-/// The last name of `label` if that is the path of a string in the kind's stored objects. Other labels are made of what is there.
+/// The last name of `label`, if that is the path of a string in the kind's stored objects. Other labels are computed
+/// from the object.
 fn text_field<'l>(kind: &Kind, label: &'l str) -> Option<&'l str> {
     let mut message = kind.strategic().filter(|_| kind.is_served_as_stored())?;
     let mut names = label.split('.');

@@ -8,7 +8,7 @@ use crate::meta::{label_value_faults, qualified_name_faults};
 enum Token<'a> {
     Word(&'a str),
     Symbol(&'a str),
-    /// Symbols that are no operator together: `=!`.
+    /// Symbols that do not form an operator: `=!`.
     Nonsense(&'a str),
     End,
 }
@@ -28,7 +28,7 @@ fn is_special(byte: u8) -> bool {
     matches!(byte, b'=' | b'!' | b'(' | b')' | b',' | b'>' | b'<')
 }
 
-/// Upstream's notion of blanks: a form feed is none, and so a part of a word.
+/// Upstream's definition of whitespace: a form feed is not, and so is part of a word.
 fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n')
 }
@@ -66,7 +66,7 @@ impl<'a> Parser<'a> {
         self.tokens[self.at]
     }
 
-    /// The end is never passed.
+    /// Never advances past the end.
     fn next(&mut self) -> Token<'a> {
         let token = self.peek();
         if token != Token::End {
@@ -152,7 +152,7 @@ fn exact_value(parser: &mut Parser<'_>) -> Result<String, String> {
     }
 }
 
-/// A list in parentheses; an empty place in it is the empty value.
+/// A list in parentheses; an empty entry is the empty value.
 fn values(parser: &mut Parser<'_>) -> Result<Vec<String>, String> {
     match parser.next() {
         Token::Symbol("(") => {}

@@ -1,4 +1,4 @@
-//! Tables over the two grammars: what matches, how it prints, what is refused.
+//! Table tests of both grammars: matching, formatting and errors.
 
 use expect_test::{Expect, expect};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};

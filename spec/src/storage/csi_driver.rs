@@ -1,4 +1,4 @@
-//! CSIDriver: what a storage driver can do and wants to know.
+//! CSIDriver: the capabilities and requirements of a storage driver.
 //!
 //! Rules: `pkg/apis/storage/v1/defaults.go`, `pkg/apis/storage/validation` (ValidateCSIDriver); columns:
 //! `pkg/printers/internalversion`.

@@ -1,4 +1,4 @@
-//! CSIStorageCapacity: how much room there is for volumes of a class, in a part of the cluster.
+//! CSIStorageCapacity: the capacity available for volumes of a class in a part of the cluster.
 //!
 //! Rules: `pkg/apis/storage/validation` (ValidateCSIStorageCapacity); columns: `pkg/printers/internalversion`.
 

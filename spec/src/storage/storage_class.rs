@@ -12,7 +12,7 @@ use crate::resource::{Declaration, Resource, Target};
 use crate::table::{Cell, Column, ColumnType, age};
 use crate::{defaults, meta, validation};
 
-/// Annotation of the class of claims that name none.
+/// The annotation that marks the default class, for claims that name none.
 pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
 impl Resource for StorageClass {

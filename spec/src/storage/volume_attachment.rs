@@ -1,4 +1,4 @@
-//! VolumeAttachment: the wish that a volume be attached to a node.
+//! VolumeAttachment: a request to attach a volume to a node.
 //!
 //! Rules: `pkg/apis/storage/validation` (ValidateVolumeAttachment); columns: `pkg/printers/internalversion`.
 

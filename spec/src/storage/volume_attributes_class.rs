@@ -1,4 +1,4 @@
-//! VolumeAttributesClass: qualities of a volume that may change while it lives.
+//! VolumeAttributesClass: the attributes of a volume that can change after it is created.
 //!
 //! Rules: `pkg/apis/storage/validation` (ValidateVolumeAttributesClass); columns: `pkg/printers/internalversion`.
 

@@ -1,4 +1,4 @@
-//! JSON to Kubernetes' protobuf as clients in Go write it: plain fields are there also when they are zero.
+//! Encodes JSON as Kubernetes' protobuf, as Go clients do: plain fields are present even when zero.
 
 use base64::Engine as _;
 use k8s_openapi::jiff::Timestamp;
@@ -10,10 +10,10 @@ use serde_json::Value;
 use crate::resource::Kind;
 use crate::schema::{self, Field, Form, MessageRef, Type, Wire};
 
-/// Tags are small numbers.
+/// Upper bound of the protobuf tags.
 const TAG_MAX: u32 = 200;
 
-/// A request's body for the object that `tree` is in JSON.
+/// The protobuf request body for the JSON object `tree`.
 pub(crate) fn protobuf_body(kind: &Kind, tree: &Value) -> Vec<u8> {
     let message = schema::message(&kind.group, &kind.version, &kind.kind).unwrap();
     let type_meta =
@@ -38,7 +38,7 @@ fn encoded(message: MessageRef<'_>, tree: &Value) -> Vec<u8> {
 fn field(message: MessageRef<'_>, field: &Field, tag: u32, tree: &Value, out: &mut Vec<u8>) {
     let given = match message.form() {
         Form::Object => tree.get(&*field.name),
-        // The one field that is of the value's type.
+        // Selects the field that matches the value's type.
         Form::Union => Some(tree).filter(|tree| match field.kind {
             Type::Message(_) => tree.is_object(),
             Type::List(_) => tree.is_array(),
@@ -60,7 +60,7 @@ fn field(message: MessageRef<'_>, field: &Field, tag: u32, tree: &Value, out: &m
         (kind, Some(given)) => value(message, kind, tag, given, out),
         (Type::String | Type::Bytes, None) if !field.pointer => bytes(tag, b"", out),
         (Type::Int32 | Type::Int64 | Type::Bool, None) if !field.pointer => varint(tag, 0, out),
-        // What every object has is no pointer in Go.
+        // `metadata`, `spec` and `status` are not pointers in Go.
         (Type::Message(id), None) if message.kind().is_some() && field.name.starts_with(['m', 's']) => {
             bytes(tag, &encoded(message.get(*id), &Value::Null), out);
         }

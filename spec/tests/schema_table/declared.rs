@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The declared facts, by kind of fact. Messages go by their full names.
+/// The declared facts, by kind of fact. Messages are identified by their full names.
 #[derive(Default)]
 pub(crate) struct Declared {
     /// Package to API group.

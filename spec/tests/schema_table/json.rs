@@ -14,7 +14,7 @@ pub(crate) struct Type {
     pub group: Option<String>,
 }
 
-/// All types by their lower-case name, since the capitals of the other crate's names differ.
+/// All types by lower-case name, because the two crates capitalize names differently.
 pub(crate) struct Types(BTreeMap<String, Type>);
 
 impl Types {
@@ -28,7 +28,7 @@ impl Types {
         self.0.values().filter(same).find_map(|found| found.group.clone())
     }
 
-    /// The only JSON name, over all types, that equals `ident` without regard to capitals and punctuation.
+    /// The only JSON name, over all types, that equals `ident` ignoring case and punctuation.
     pub(crate) fn only_name(&self, ident: &str) -> Option<&str> {
         let mut names: Vec<&str> = self.0.values().filter_map(|t| t.name_like(ident)).collect();
         names.sort_unstable();
@@ -38,7 +38,7 @@ impl Types {
 }
 
 impl Type {
-    /// The JSON name of this type that equals `ident` without regard to capitals and punctuation.
+    /// The JSON name of this type that equals `ident` ignoring case and punctuation.
     pub(crate) fn name_like(&self, ident: &str) -> Option<&str> {
         self.fields.iter().find(|name| plain(name) == plain(ident)).map(String::as_str)
     }
@@ -53,7 +53,7 @@ fn plain(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// Reads all types below one version's folder.
+/// Reads all types below one version's directory.
 pub(crate) fn read(folder: &Path) -> Types {
     let mut types = BTreeMap::new();
     let mut folders = vec![folder.to_owned()];

@@ -30,7 +30,7 @@ fn checked_in_descriptions_match_k8s_openapi() {
     expect_test::expect_file!["../../src/openapi/descriptions.txt"].assert_eq(&text);
 }
 
-/// The platform that this was built on, as the compiler names it.
+/// The host's target triple.
 fn host() -> String {
     let rustc = std::env::var("RUSTC").unwrap_or_else(|_| "rustc".to_owned());
     let output = Command::new(rustc).arg("-vV").output().unwrap();
@@ -38,7 +38,7 @@ fn host() -> String {
     text.lines().find_map(|line| line.strip_prefix("host: ")).expect("rustc names its host").to_owned()
 }
 
-/// The `src` folder of a dependency, wherever this machine keeps it.
+/// The `src` directory of a dependency on this machine.
 fn source_folder(package: &str) -> PathBuf {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     // Packages for other platforms need not be on this machine.

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-/// The API packages the table covers, as folders of the crate. Alpha, beta and superseded versions are left out.
+/// The API packages that the table covers, as directories of the crate. Alpha, beta and superseded versions are left
+/// out.
 const PACKAGES: [&str; 25] = [
     "apimachinery/pkg/apis/meta/v1",
     "api/core/v1",
@@ -39,7 +40,7 @@ pub(crate) struct Package {
 }
 
 pub(crate) struct Message {
-    /// The Rust name, whose capitals differ from upstream's (`HttpGetAction`).
+    /// The Rust name, whose capitalization differs from upstream's (`HttpGetAction`).
     pub name: String,
     pub markers: Vec<String>,
     pub fields: Vec<Field>,
@@ -50,7 +51,7 @@ pub(crate) struct Field {
     pub ident: String,
     pub tag: u32,
     pub shape: Shape,
-    /// A scalar's protobuf word, or the full name of a message.
+    /// A protobuf scalar type, or the full name of a message.
     pub kind: String,
     pub markers: Vec<String>,
 }
@@ -62,7 +63,7 @@ pub(crate) enum Shape {
     Map,
 }
 
-/// Reads all packages below the crate's `src` folder.
+/// Reads all packages below the crate's `src` directory.
 pub(crate) fn read(src: &Path) -> Vec<Package> {
     PACKAGES.iter().map(|folder| read_package(src, folder)).collect()
 }
@@ -93,7 +94,7 @@ fn read_package(src: &Path, folder: &str) -> Package {
     package
 }
 
-/// Lines, with attributes and fields that were broken over several lines put together again.
+/// The source lines, with multi-line attributes and fields joined.
 fn statements(text: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     let mut pending = String::new();

@@ -1,4 +1,4 @@
-//! Puts the sources' facts together and writes them as the table's text, whose form `src/schema/table.rs` reads.
+//! Combines the sources into the table's text, in the format that `src/schema/table.rs` reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -7,7 +7,7 @@ use crate::declared::Declared;
 use crate::json::{Type, Types};
 use crate::protobuf::{self, Package, Shape};
 
-/// Messages whose JSON is not an object of their fields, and the table's word for each.
+/// Messages whose JSON is not an object of their fields, and the table's type name for each.
 const SPECIAL: [(&str, &str); 9] = [
     ("io.k8s.apimachinery.pkg.api.resource.Quantity", "Quantity"),
     ("io.k8s.apimachinery.pkg.util.intstr.IntOrString", "IntOrString"),
@@ -35,7 +35,7 @@ struct Row {
     name: String,
     tag: u32,
     list: &'static str,
-    /// A scalar's word, or a message's full name.
+    /// A scalar type, or a message's full name.
     kind: String,
     flags: Vec<String>,
     inline: bool,
@@ -182,13 +182,13 @@ fn add_declared(messages: &mut BTreeMap<String, Message>, types: &Types, declare
     }
 }
 
-/// Marks required fields, and those that are written even when zero. A message that others only take in has the
-/// required fields of its takers.
+/// Marks required fields, and those that are written even when zero. An inlined message gets the required fields of the
+/// messages that inline it.
 fn require(messages: &mut BTreeMap<String, Message>, types: &Types, declared: &Declared) {
     let mut required: BTreeSet<(String, String)> = declared.required.iter().cloned().collect();
     for (name, message) in &*messages {
         let wanted = types.get(name).map(|json| json.required.clone()).unwrap_or_default();
-        // k8s-openapi wants `metadata` of every kind; upstream does not.
+        // k8s-openapi requires `metadata` for every kind; upstream does not.
         for field in wanted.into_iter().filter(|field| !(message.kind && field == "metadata")) {
             for inlined in message.rows.iter().filter(|row| row.inline) {
                 required.insert((inlined.kind.clone(), field.clone()));
@@ -283,7 +283,7 @@ fn group(types: &Types, declared: &Declared, package: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-/// The name with upstream's capitals, where k8s-openapi has the type.
+/// The name with upstream's capitalization, if k8s-openapi has the type.
 fn upstream_name(types: &Types, name: &str) -> String {
     types.get(name).map_or_else(|| name.to_owned(), |json| json.name.clone())
 }

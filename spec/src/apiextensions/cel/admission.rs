@@ -69,7 +69,7 @@ impl Expression {
         &self.text
     }
 
-    /// Why it does not compile.
+    /// The compile error, if any.
     pub fn error(&self) -> Option<&str> {
         self.compiled.as_ref().err().map(String::as_str)
     }
@@ -97,7 +97,7 @@ pub type Authorizer = Box<dyn Fn(&Value) -> bool + Send + Sync>;
 
 /// Provides the inputs of expressions on demand.
 pub trait Environment {
-    /// The input of this name. That of `authorizer` is an object with `requestResource`.
+    /// The input of this name. The `authorizer` input is an object with `requestResource`.
     fn input(&self, name: &str) -> Input;
 
     /// The function behind `authorizer`.

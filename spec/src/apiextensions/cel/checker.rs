@@ -1,6 +1,7 @@
-//! The type of an expression and what it may cost, from the schema alone: one walk over its tree finds both.
+//! Infers the type and estimated cost of an expression from the schema, in one pass over its tree.
 //!
-//! Where this knows less than Kubernetes' checker it lets pass, and counts less: what Kubernetes takes is taken here.
+//! Where this checker has less information than Kubernetes', it is more permissive and estimates a lower cost, so it
+//! accepts every rule that Kubernetes accepts.
 
 use cel::common::ast::{
     CallExpr, ComprehensionExpr, EntryExpr, Expr, ListExpr, LiteralValue, MapExpr, operators,
@@ -13,14 +14,14 @@ use super::signature::{self, Signature};
 use super::syntax::{self, ACCUMULATOR};
 use super::{cost, library};
 
-/// What an expression comes to.
+/// The inferred type and estimated cost of an expression.
 pub(super) struct Estimate<'n> {
     pub(super) shape: Shape<'n>,
     /// In the units of [`cost`].
     pub(super) cost: u64,
 }
 
-/// Checks an expression that has these variables. The error is the first fault, in Kubernetes' words.
+/// Checks an expression with these variables in scope. Returns the first error, with Kubernetes' message.
 pub(super) fn check<'n>(
     expression: &Expression,
     variables: &[(&str, Shape<'n>)],
@@ -29,7 +30,7 @@ pub(super) fn check<'n>(
 }
 
 struct Checker<'e, 'n> {
-    /// The innermost is the last.
+    /// Variables in scope, innermost last.
     variables: Vec<(&'e str, Shape<'n>)>,
     cost: u64,
 }
@@ -41,7 +42,7 @@ impl<'e, 'n> Checker<'e, 'n> {
         self.cost = self.cost.saturating_add(cost);
     }
 
-    /// Checks a part that is evaluated many times or not at all, and leaves it to the caller to count it.
+    /// Checks a subexpression that is evaluated repeatedly or conditionally. The caller accounts for its cost.
     fn apart(&mut self, expression: &'e Expression) -> Result<Estimate<'n>, String> {
         let outside = std::mem::take(&mut self.cost);
         let shape = self.shape(expression)?;
@@ -96,7 +97,7 @@ impl<'e, 'n> Checker<'e, 'n> {
         Ok(Shape::around("map", vec![keys, values]).sized(map.entries.len() as u64).computed())
     }
 
-    /// What covers all parts of a literal, each with whether it has a `?` before it.
+    /// The common type of a literal's elements. The flag is true for an element with a `?` prefix.
     fn common(&mut self, parts: impl Iterator<Item = (&'e Expression, bool)>) -> Checked<'n> {
         let any = || Shape::plain(DYN);
         let mut common: Option<Shape<'n>> = None;
@@ -130,7 +131,7 @@ impl<'e, 'n> Checker<'e, 'n> {
                 let field = operand.field(call.args.last().and_then(syntax::text).unwrap_or_default())?;
                 if operand.name == OPTIONAL { field } else { Shape::around(OPTIONAL, vec![field]) }
             }
-            // The empty list with which `map` and `filter` begin is of the type of what they add to it.
+            // The empty list that `map` and `filter` start with takes the type of the items appended to it.
             (operators::ADD, [_, added]) if is_accumulator(0) => added.clone(),
             (operators::CONDITIONAL, [_, longer, _]) if is_accumulator(2) => longer.clone(),
             _ => result,
@@ -173,7 +174,7 @@ impl<'e, 'n> Checker<'e, 'n> {
     }
 }
 
-/// The indices or keys of what a loop goes over, and what is there.
+/// The index or key type and the element type of a loop's range.
 fn members<'n>(range: &Shape<'n>) -> Result<[Shape<'n>; 2], String> {
     match (range.name, range.inner.as_slice()) {
         (DYN, _) => Ok([Shape::plain(DYN), Shape::plain(DYN)]),
@@ -185,7 +186,7 @@ fn members<'n>(range: &Shape<'n>) -> Result<[Shape<'n>; 2], String> {
     }
 }
 
-/// A list or map that a loop makes has an item for each turn.
+/// The result of a loop: a list or map that it builds has one item per iteration.
 fn gathered<'n>(result: Shape<'n>, range: &Shape<'_>) -> Shape<'n> {
     if result.inner.is_empty() { result } else { result.sized(range.size).computed() }
 }

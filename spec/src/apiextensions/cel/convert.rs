@@ -1,4 +1,4 @@
-//! Values of objects as expressions see them: typed by the schema, with field names that are identifiers.
+//! Converts object values to CEL values: typed by the schema, with field names escaped as identifiers.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ use super::super::structural::{Kind, List, Node};
 use super::library;
 use super::shared::Shared;
 
-/// The words of the language, which as names of fields may be written `__if__`.
+/// CEL's reserved words. As field names they may be written like `__if__`.
 const RESERVED: [&str; 21] = [
     "true",
     "false",
@@ -41,11 +41,11 @@ const RESERVED: [&str; 21] = [
     "while",
 ];
 
-/// What cannot stand in an identifier, and what is written for it between double underscores.
+/// Sequences that are not valid in an identifier, and the names that replace them between double underscores.
 const ESCAPES: [(&str, &str); 4] =
     [("__", "__underscores__"), (".", "__dot__"), ("-", "__dash__"), ("/", "__slash__")];
 
-/// The value in the types of its schema.
+/// Converts a value to the CEL type that its schema specifies.
 pub(super) fn convert(value: &Value, node: &Node) -> Box<dyn Val> {
     match value {
         Value::Null => Box::new(CelNull),
@@ -77,7 +77,7 @@ fn object(fields: &Map<String, Value>, node: &Node) -> CelMap<'static> {
     let unknown = Node::default();
     let entries = fields.iter().filter_map(|(name, value)| {
         let key = match node.properties.contains_key(name) {
-            // A field that is null is not there.
+            // A null field counts as absent.
             true if value.is_null() => return None,
             true => escaped(name),
             false => name.clone(),
@@ -87,11 +87,11 @@ fn object(fields: &Map<String, Value>, node: &Node) -> CelMap<'static> {
     CelMap::from(entries.collect::<HashMap<_, _>>())
 }
 
-/// Texts of some formats are values of types of their own.
+/// Converts a string whose format has its own CEL type.
 fn formatted(text: &str, node: &Node) -> Option<Box<dyn Val>> {
     let (function, text) = match node.format()? {
         "byte" => return Some(Box::new(CelBytes::from(STANDARD.decode(text).ok()?))),
-        // In UTC, in which its hours and days are told.
+        // Normalized to UTC, so that its hour and day accessors use UTC.
         "date-time" => {
             ("timestamp", text.parse::<Timestamp>().map_or_else(|_| text.to_owned(), |at| at.to_string()))
         }
@@ -103,18 +103,18 @@ fn formatted(text: &str, node: &Node) -> Option<Box<dyn Val>> {
     library::env().find_overload(function, &args)?(args).ok().map(CowVal::into_owned)
 }
 
-/// A field's name as expressions write it: `a-b` is `a__dash__b`.
+/// Escapes a field name for use in expressions: `a-b` becomes `a__dash__b`.
 fn escaped(name: &str) -> String {
     let needed = ESCAPES.iter().filter(|(plain, _)| name.contains(plain));
     needed.fold(name.to_owned(), |name, (plain, escape)| name.replace(plain, escape))
 }
 
-/// The field that expressions write so.
+/// The inverse of [`escaped`].
 pub(super) fn unescaped(name: &str) -> String {
     ESCAPES.iter().rfold(name.to_owned(), |name, (plain, escape)| name.replace(escape, plain))
 }
 
-/// `namespace` for `__namespace__`: expressions may write either.
+/// Maps `__namespace__` to `namespace`: expressions may use either.
 pub(super) fn unreserved(name: &str) -> &str {
     let word = name.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"));
     word.filter(|word| RESERVED.contains(word)).unwrap_or(name)

@@ -1,21 +1,22 @@
-//! What Kubernetes estimates a call to cost, and its result to measure, from the sizes that its operands can have.
+//! Estimates the cost and result size of a call from the maximum sizes of its operands, as Kubernetes does.
 //!
-//! Authors tune the bounds of their schemas until these figures fit the budget, so they are Kubernetes' (cel-go's
-//! `checker` and `k8s.io/apiserver/pkg/cel/library`), whatever a call takes here: that is for [`super::meter`].
+//! Authors tune the bounds of their schemas until the estimates fit the budget, so the figures are Kubernetes'
+//! (cel-go's `checker` and `k8s.io/apiserver/pkg/cel/library`). The actual cost of a call is metered by
+//! [`super::meter`].
 
 use cel::common::ast::{CallExpr, Expr, LiteralValue};
 
 use super::shape::Shape;
 use super::syntax;
 
-/// Writing out a list, besides its items.
+/// Cost of a list literal, excluding its items.
 pub(super) const NEW_LIST: u64 = 10;
-/// Writing out a map, besides its entries.
+/// Cost of a map literal, excluding its entries.
 pub(super) const NEW_MAP: u64 = 30;
-/// The length of the pattern that a named format counts as.
+/// The pattern length assumed for a named format.
 const FORMAT_PATTERN: u64 = 128;
 
-/// The cost of a call itself, without that of its operands.
+/// The cost of a call, excluding its operands.
 pub(super) fn of_call(call: &CallExpr, operands: &[Shape<'_>]) -> u64 {
     let Some(first) = operands.first() else { return 1 };
     let (own, other) = (first.size, operands.get(1).map_or(0, |second| second.size));
@@ -45,7 +46,7 @@ pub(super) fn of_call(call: &CallExpr, operands: &[Shape<'_>]) -> u64 {
     }
 }
 
-/// The result of a call with its size.
+/// Adds the estimated size to a call's result type.
 pub(super) fn sized<'n>(call: &CallExpr, operands: &[Shape<'_>], result: Shape<'n>) -> Shape<'n> {
     let size = |index: usize| operands.get(index).map_or(0, |operand| operand.size);
     let size = match (call.func_name.as_str(), operands) {

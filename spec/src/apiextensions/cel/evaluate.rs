@@ -1,4 +1,4 @@
-//! The rules of a schema on an object: which are asked where, and what is said of one that is broken.
+//! Evaluates a schema's rules on an object, and builds the errors for those that fail.
 
 use cel::{ExecutionError, Value as CelValue};
 use serde_json::Value;
@@ -11,10 +11,10 @@ use super::meter::{Machine, Program};
 use super::{Reason, Rule, library};
 use crate::field_error::{FieldErrors, Path};
 
-/// A longer message that a rule has made is not used, and the reason for which one failed is cut here.
+/// A longer `messageExpression` result is ignored, and evaluation errors are truncated to this length.
 const MESSAGE_BYTES_MAX: usize = 5 << 10;
 
-/// Evaluates all rules of a schema on an object; `old` is what it was before an update.
+/// Evaluates all rules of a schema on an object; `old` is the object before an update.
 pub(in super::super) fn check(node: &Node, object: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     if !node.has_rules {
         return;
@@ -36,7 +36,7 @@ impl Evaluation {
         Evaluation(Machine::new())
     }
 
-    /// The rules of a node and of those inside it.
+    /// Evaluates the rules of a node and its descendants.
     pub(super) fn value(
         &self,
         node: &Node,
@@ -79,7 +79,8 @@ impl Evaluation {
         path: &Path<'_>,
         errors: &mut FieldErrors,
     ) {
-        // What is as it was has been checked, or was let pass when the rule came later. But it may have had to change.
+        // Ratcheting: an unchanged value was already checked, or predates the rule. Transition rules still run, because
+        // they may require a change.
         let is_changed = !node.rules.is_empty() && old != Some(value);
         let is_asked = |rule: &&Rule| match rule.is_transition() {
             true => old.is_some() || rule.is_old_optional(),
@@ -128,7 +129,7 @@ pub(super) fn cause(error: &ExecutionError) -> String {
     text
 }
 
-/// What `messageExpression` has made, if that is one line; else `message`, else the rule itself.
+/// The result of `messageExpression` if it is a single line, else `message`, else the rule itself.
 fn message(rule: &Rule, made: Option<CelValue>) -> String {
     let is_line = |text: &str| (1..=MESSAGE_BYTES_MAX).contains(&text.len()) && !text.contains('\n');
     match (made, rule.declared.message.as_deref().map(str::trim)) {

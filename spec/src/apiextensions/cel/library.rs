@@ -1,4 +1,4 @@
-//! The functions that rules may use: CEL's own, its extensions for texts, lists and mathematics, and Kubernetes' libraries
+//! The functions that rules may use: CEL's own, its string, list and math extensions, and Kubernetes' libraries
 //! (`k8s.io/apiserver/pkg/cel/library`), one file each. Their types are in `signatures.txt`.
 
 mod format;
@@ -15,7 +15,7 @@ use cel::common::types::CelOptional;
 use cel::common::value::{CowVal, Val};
 use cel::{Env, ExecutionError};
 
-/// What a function gives.
+/// The result of a CEL function.
 pub(super) type Outcome<'b, 'v> = Result<CowVal<'b, 'v>, ExecutionError>;
 
 static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
@@ -40,12 +40,12 @@ pub(super) fn env() -> Arc<Env> {
     Arc::clone(&ENV)
 }
 
-/// Whether a name is that of a type, which is a value too.
+/// Whether `name` is a type name. Types are also values in CEL.
 pub(super) fn is_type(name: &str) -> bool {
     ENV.types().find_type(name).is_some()
 }
 
-/// An optional value of what there is.
+/// Converts an `Option` to a CEL optional.
 pub(super) fn optional(value: Option<Box<dyn Val>>) -> Box<dyn Val> {
     Box::new(CelOptional::from(value))
 }

@@ -1,5 +1,5 @@
-//! Calls that bind variables and that the parser leaves as they are: loops with two variables, `sortBy` and those on
-//! optional values. Each is declared by its type and by an expression that does the same.
+//! Macros that bind variables and that the parser does not expand: two-variable loops, `sortBy`, and the macros on
+//! optional values. Each is declared by its signature and an equivalent expression.
 
 use cel::common::ast::{CallExpr, ComprehensionExpr, Expr, ListExpr, LiteralValue};
 use cel::parser::Expression;
@@ -9,14 +9,14 @@ use super::syntax::{self, inner_mut, made};
 /// `TARGET.name(VARIABLE…, [FILTER,] BODY)`.
 pub(super) struct Macro {
     name: &'static str,
-    /// With one, it stands for each item; with two, for each index or key, and what is there.
+    /// Number of variables. One is bound to each item; two are bound to each index or key and its value.
     pub(super) variables: usize,
-    /// The type of the whole from those of the target, the first variable and the body.
+    /// The result type, given the types of the target, the first variable and the body.
     pub(super) signature: &'static str,
-    /// What Kubernetes counts for each turn, besides filter and body.
+    /// Kubernetes' cost per iteration, excluding the filter and the body.
     pub(super) turn: u64,
-    /// What it stands for. `with(e)` is `e` with the variables bound, from `_entry`; `_` begins names that no rule can
-    /// spell.
+    /// The equivalent expression. `with(e)` is `e` with the variables bound from `_entry`. Names that begin with `_`
+    /// cannot be written in a rule.
     expansion: &'static str,
 }
 
@@ -66,7 +66,7 @@ static MACROS: [Macro; 10] = [
     ),
 ];
 
-/// The macro that a call is of.
+/// The macro that a call invokes, if any.
 pub(super) fn find(call: &CallExpr) -> Option<&'static Macro> {
     let found = MACROS.iter().find(|own| own.name == call.func_name && call.target.is_some())?;
     let (variables, rest) = call.args.split_at_checked(found.variables)?;
@@ -74,7 +74,7 @@ pub(super) fn find(call: &CallExpr) -> Option<&'static Macro> {
     (fits && variables.iter().all(|variable| syntax::name(variable).is_some())).then_some(found)
 }
 
-/// Puts in the place of each such call what it stands for.
+/// Replaces each macro call with its expansion.
 pub(super) fn expand(expression: &mut Expression) {
     inner_mut(expression).into_iter().for_each(expand);
     let Expr::Call(call) = &mut expression.expr else { return };
@@ -89,7 +89,7 @@ pub(super) fn expand(expression: &mut Expression) {
     *expression = parts.fill(found.expansion);
 }
 
-/// What a call brought.
+/// The arguments of a macro call.
 struct Parts {
     variables: Vec<String>,
     target: Expression,
@@ -134,7 +134,7 @@ fn hide(name: &mut String) {
     }
 }
 
-/// The language has no other way to bind a variable than a loop: this one has no turns.
+/// Binds a variable with a loop of zero iterations, because CEL has no other binding construct.
 fn bind(name: String, value: Expression, inside: Expression) -> Expression {
     made(Expr::Comprehension(Box::new(ComprehensionExpr {
         iter_range: made(Expr::List(ListExpr::new(Vec::new()))),

@@ -1,8 +1,9 @@
-//! Evaluation on a budget.
+//! Evaluation with a cost budget.
 //!
-//! The `cel` crate counts nothing, so a [`Program`] is its expression with tolls in it ([`tolls`]): functions that take
-//! from the budget what is about to be done with a value ([`call_cost`]), and hand the value on. Once the budget is spent
-//! they all fail, and no loop begins. So time and memory are bounded by the budget, whatever the rule and the object.
+//! The `cel` crate does no accounting, so a [`Program`] is an expression instrumented with cost checks ([`tolls`]):
+//! functions that charge the budget for the next operation on a value ([`call_cost`]) and return the value. Once the
+//! budget is exhausted they all fail, and no loop starts. The budget therefore bounds time and memory for any rule and
+//! object.
 
 pub(super) mod call_cost;
 mod patterns;
@@ -22,31 +23,31 @@ use super::library::value::Own;
 use super::library::{self, Outcome};
 use super::{macros, syntax};
 
-/// Steps of all rules on one object. A step takes some tens of nanoseconds, and makes at most some tens of bytes.
+/// Step budget for all rules on one object. A step takes tens of nanoseconds and allocates at most tens of bytes.
 const STEPS_MAX: u64 = 10_000_000;
 
-/// An expression that is ready to be evaluated.
+/// A compiled and instrumented expression.
 #[derive(Debug)]
 pub(super) struct Program {
     expression: Expression,
-    /// What it takes apart from its tolls.
+    /// The fixed cost, excluding what the cost checks charge.
     steps: u64,
-    /// The patterns that were written out in it, by the variables that stand in their places.
+    /// The literal patterns, by the names of the variables that replace them.
     patterns: Vec<(String, Arc<Pattern>)>,
-    /// Whether `oldSelf` is in it.
+    /// Whether the expression refers to `oldSelf`.
     pub(super) reads_old: bool,
 }
 
-/// Runs programs until their common budget is spent.
+/// Runs programs until their shared budget is exhausted.
 pub(super) struct Machine {
     budget: Arc<Budget>,
     context: Context<'static, 'static>,
 }
 
-/// The steps that are left. Only one thread counts; the evaluator wants its functions fit for several.
+/// The remaining steps. Used by one thread, but atomic because the evaluator requires `Send + Sync` functions.
 struct Budget(AtomicU64);
 
-/// A toll, as the evaluator calls it and as it is written.
+/// A function in the form that the evaluator calls.
 type Function = Box<dyn for<'b, 'v> Fn(&mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> + Send + Sync>;
 type CostCheck = for<'b, 'v> fn(&Budget, &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v>;
 
@@ -61,7 +62,7 @@ const COST_CHECKS: [(&str, CostCheck); 7] = [
 ];
 
 impl Program {
-    /// Fails if a pattern in the expression is none, or if its macros make it too deep.
+    /// Fails if a pattern in the expression is invalid, or if macro expansion makes it too deep.
     pub(super) fn new(mut expression: Expression, known: &mut Patterns) -> Result<Program, String> {
         let reads_old = expression.references().has_variable("oldSelf");
         macros::expand(&mut expression);
@@ -86,14 +87,14 @@ impl Machine {
         Machine { budget, context }
     }
 
-    /// Whether something was not evaluated. What the last program came to then means nothing.
+    /// Whether the budget is exhausted. If so, the last program's result is meaningless.
     pub(super) fn is_spent(&self) -> bool {
         self.budget.0.load(Ordering::Relaxed) == 0
     }
 
-    /// Counts the making of a value that programs are to run on.
+    /// Charges the budget for building an input value.
     pub(super) fn bring(&self, value: Box<dyn Val>) -> Box<dyn Val> {
-        // The next run fails if this was too much.
+        // If this exceeds the budget, the next run fails.
         let _ = self.budget.take(call_cost::reading(&*value));
         value
     }
@@ -159,13 +160,13 @@ impl Budget {
         if left == 0 { Err(ExecutionError::function_error("cost", "cost budget exceeded")) } else { Ok(()) }
     }
 
-    /// Hands the last operand on, at its price.
+    /// Charges the cost of the last operand and returns it.
     fn pass<'b, 'v>(
         &self,
         call: &mut FunctionContext<'b, 'v>,
         price: impl Fn(&dyn Val) -> u64,
     ) -> Outcome<'b, 'v> {
-        // To find the price is work too.
+        // Computing the cost is work too, so fail first if the budget is exhausted.
         self.take(0)?;
         let value = call.args.pop().ok_or(ExecutionError::MissingArgumentOrTarget)?;
         self.take(price(&*value))?;
@@ -178,12 +179,12 @@ fn looping<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outco
     budget.pass(call, |range| call_cost::looping(range, turn))
 }
 
-/// Calls the function that the first operand names with the others, if there is enough left for it.
+/// Calls the function named by the first operand with the remaining operands, if the budget allows it.
 fn dear_call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> {
     let func_name = text(&call.args, 0)?.to_owned();
     let operands = call.args.split_off(1);
     budget.take(call_cost::of_dear(&func_name, &operands))?;
-    // The crate finds methods for expressions only.
+    // The `cel` crate resolves methods only in expressions, so the call is built as one.
     let (mut scope, mut args) = (call.ptx.new_inner_scope(), Vec::new());
     for (index, operand) in operands.into_iter().enumerate() {
         scope.add_variable_as_val(index.to_string(), operand.into_owned());
@@ -194,7 +195,7 @@ fn dear_call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Out
     Ok(CowVal::Owned(CelValue::resolve_val(&expression, &scope)?.into_owned()))
 }
 
-/// The operand at a position, which has to be a text.
+/// The operand at `position`, which must be a string.
 fn text<'a>(operands: &'a [CowVal<'_, '_>], position: usize) -> Result<&'a str, ExecutionError> {
     let operand = operands.get(position).ok_or(ExecutionError::MissingArgumentOrTarget)?;
     let other = || ExecutionError::UnexpectedType {
@@ -204,7 +205,7 @@ fn text<'a>(operands: &'a [CowVal<'_, '_>], position: usize) -> Result<&'a str, 
     operand.downcast_ref::<CelString>().map(CelString::inner).ok_or_else(other)
 }
 
-/// The operand at a position, if it is a number and not below zero.
+/// The operand at `position`, if it is a non-negative number.
 fn number(operands: &[CowVal<'_, '_>], position: usize) -> Option<u64> {
     u64::try_from(*operands.get(position)?.downcast_ref::<CelInt>()?.inner()).ok()
 }

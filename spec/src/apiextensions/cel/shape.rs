@@ -1,45 +1,46 @@
-//! What is known of a value before there is one: its type, and how large it can be.
+//! Static information about a value: its type and its maximum size.
 //!
-//! Sizes of what a schema does not bound are those that fit in a request, as in `k8s.io/apiserver/pkg/cel/common`.
+//! Where the schema sets no bound, the size is the largest that fits in a request, as in
+//! `k8s.io/apiserver/pkg/cel/common`.
 
 use std::fmt;
 
 use super::super::structural::{Additional, Kind, Node};
 use super::convert;
 
-/// The largest body of a request.
+/// The maximum size of a request body.
 pub(super) const REQUEST_BYTES: u64 = 3 << 20;
-/// What is left of it between quotes or brackets.
+/// The maximum size without the enclosing quotes or brackets.
 const CONTENT_BYTES: u64 = REQUEST_BYTES - 2;
-/// Of lists in lists deeper than this nothing is known.
+/// Types nested deeper than this are treated as `dyn`.
 const DEPTH_MAX: usize = 16;
 
-/// Any type: only evaluation tells.
+/// Any type; it is only known at evaluation.
 pub(super) const DYN: &str = "dyn";
 pub(super) const OPTIONAL: &str = "optional_type";
-/// The metadata of an object, of which rules see the names.
+/// An object's metadata, of which rules can access only the name fields.
 const METADATA: &str = "metadata";
 
 /// A type with a size.
 #[derive(Clone, Debug)]
 pub(super) struct Shape<'n> {
-    /// The name of the type, as messages have it.
+    /// The name of the type, as shown in messages.
     pub(super) name: &'static str,
     /// The items of a list, the keys and values of a map, the content of an optional value.
     pub(super) inner: Vec<Shape<'n>>,
-    /// Bytes of a text, items of a list, entries of a map. Where nothing is known it is 1.
+    /// Bytes of a string, items of a list, or entries of a map; 1 if unknown.
     pub(super) size: u64,
-    /// The fields of an object, and whether it has those of a resource as well.
+    /// The schema of an object, and whether it also has the standard fields of a resource.
     object: Option<(&'n Node, bool)>,
 }
 
 impl<'n> Shape<'n> {
-    /// A type that has none inside.
+    /// A type without type parameters.
     pub(super) fn plain(name: &'static str) -> Shape<'n> {
         Shape { name, inner: Vec::new(), size: 1, object: None }
     }
 
-    /// A type with others inside. Keys have none inside them, so that no type is larger than it is deep.
+    /// A parameterized type. A key type that has parameters becomes `dyn`, so a type's size is linear in its depth.
     pub(super) fn around(name: &'static str, mut inner: Vec<Shape<'n>>) -> Shape<'n> {
         if let [key, _] = inner.as_mut_slice()
             && !key.inner.is_empty()
@@ -52,7 +53,7 @@ impl<'n> Shape<'n> {
         }
     }
 
-    /// The values of a schema.
+    /// The shape of the values that a schema allows.
     pub(super) fn of(node: &'n Node) -> Shape<'n> {
         let fitting = |each: u64| node.size_max().unwrap_or(CONTENT_BYTES / each);
         let sized = |name, size| Shape::plain(name).sized(size);
@@ -67,7 +68,7 @@ impl<'n> Shape<'n> {
                 Some("date" | "date-time") => Shape::plain("timestamp"),
                 _ => sized("string", text_bytes(node)),
             },
-            // Each item comes with a comma, each entry also with a short key in quotes and a colon.
+            // Each item needs a comma; each map entry also needs a short quoted key and a colon.
             (Some(Kind::Array), Some(items), _) => {
                 Shape::around("list", vec![Shape::of(items)]).sized(fitting(items.bytes_min + 1))
             }
@@ -80,7 +81,7 @@ impl<'n> Shape<'n> {
         }
     }
 
-    /// Whole objects of a schema.
+    /// The shape of the top-level objects of a schema.
     pub(super) fn of_root(node: &'n Node) -> Shape<'n> {
         Shape { object: Some((node, true)), ..Shape::of(node) }
     }
@@ -89,13 +90,13 @@ impl<'n> Shape<'n> {
         Shape { size, ..self }
     }
 
-    /// The same as the result of a computation, through which Kubernetes does not follow the sizes of items.
+    /// Marks the shape as a computed result, for which Kubernetes does not track the sizes of items.
     pub(super) fn computed(mut self) -> Shape<'n> {
         self.inner.iter_mut().for_each(|inner| inner.size = 0);
         self
     }
 
-    /// What `.name` of such a value is.
+    /// The shape of the field `name`.
     pub(super) fn field(&self, name: &str) -> Result<Shape<'n>, String> {
         let text = || Shape::plain("string");
         let found = match (self.name, self.inner.last(), self.object) {
@@ -116,7 +117,7 @@ impl<'n> Shape<'n> {
         found.ok_or_else(|| format!("undefined field '{name}'"))
     }
 
-    /// What covers the values of both; nothing if they are of different types.
+    /// The smallest shape that covers both; `None` if their types differ.
     pub(super) fn join(&self, other: &Shape<'n>) -> Option<Shape<'n>> {
         let may_be_null = |name| !matches!(name, "bool" | "bytes" | "double" | "int" | "string" | "uint");
         let joined = match (self.name, other.name) {
@@ -148,7 +149,7 @@ impl fmt::Display for Shape<'_> {
     }
 }
 
-/// Types with commas between them.
+/// Formats types as a comma-separated list.
 pub(super) fn listed(shapes: &[Shape<'_>]) -> String {
     shapes.iter().map(Shape::to_string).collect::<Vec<_>>().join(", ")
 }

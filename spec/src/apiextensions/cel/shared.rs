@@ -1,5 +1,6 @@
-//! The lists and objects of an object under evaluation. The evaluator copies whatever it binds to a variable; of these
-//! it copies a pointer. Lists know their list type: sets and keyed lists are equal in any order, and `+` merges them.
+//! Reference-counted lists and objects. The evaluator copies every value that it binds to a variable, which for these
+//! only copies a pointer. Lists carry their list type: sets and keyed lists compare equal in any order, and `+` merges
+//! them.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -13,7 +14,7 @@ use cel::common::value::{Builtin, BuiltinRef, CowVal, StaticVal, Val};
 use super::super::structural::List;
 use super::meter::call_cost;
 
-/// To the evaluator it is the list or map inside it.
+/// Behaves in the evaluator like the list or map that it wraps.
 #[derive(Clone, Debug)]
 pub(super) struct Shared(Arc<Inner<dyn Val>>);
 
@@ -31,12 +32,12 @@ impl Shared {
         Shared(Arc::new(Inner { weight: call_cost::reading(&value) + own * (sorting - 1), list, value }))
     }
 
-    /// The steps of reading all of it.
+    /// The cost in steps of reading the whole value.
     pub(super) fn weight(&self) -> u64 {
         self.0.weight
     }
 
-    /// What tells an item from the others.
+    /// The key that identifies an item in the list.
     fn identity(&self, item: &dyn Val) -> String {
         match (&self.0.list, item.as_indexer()) {
             (List::Map(keys), Some(fields)) => {
@@ -47,14 +48,14 @@ impl Shared {
         }
     }
 
-    /// Its items and those of another list, if their order means nothing.
+    /// The items of this list and of `other`, if this list's order is insignificant.
     fn unordered<'a, 'v>(&'a self, other: &'a (dyn Val + 'v)) -> Option<[&'a [Box<dyn Val + 'v>]; 2]> {
         let own = self.0.value.downcast_ref::<CelList>().filter(|_| self.0.list != List::Atomic)?;
         Some([own.inner(), other.downcast_ref::<CelList>()?.inner()])
     }
 }
 
-/// A text that equal values share, and no others.
+/// A canonical string: two values have the same one exactly if they are equal.
 fn spelled(value: &dyn Val) -> String {
     if let Some(map) = value.downcast_ref::<CelMap>() {
         let mut entries: Vec<_> =

@@ -1,4 +1,4 @@
-//! The types that functions take and give, from `signatures.txt`, and which of them fit a call.
+//! Function signatures from `signatures.txt`, and overload resolution.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -7,7 +7,7 @@ use cel::common::ast::CallExpr;
 
 use super::shape::{DYN, Shape};
 
-/// What stands for any type.
+/// The type variables.
 const VARIABLES: [&str; 2] = ["A", "B"];
 
 /// One overload.
@@ -17,7 +17,7 @@ pub(super) struct Signature {
     result: Shape<'static>,
 }
 
-/// By name, each with whether it is called on its first operand.
+/// Overloads by function name, each with whether it is a method of its first operand.
 static FUNCTIONS: LazyLock<HashMap<&str, Vec<(bool, Signature)>>> = LazyLock::new(|| {
     let mut functions: HashMap<_, Vec<_>> = HashMap::new();
     let lines = include_str!("signatures.txt").lines().filter(|line| !line.starts_with("//"));
@@ -35,7 +35,7 @@ pub(super) fn is_known(name: &str) -> bool {
     FUNCTIONS.contains_key(name)
 }
 
-/// What a call gives; nothing if no overload takes these operands.
+/// The result type of a call; `None` if no overload accepts these operands.
 pub(super) fn result<'n>(call: &CallExpr, operands: &[Shape<'n>]) -> Option<Shape<'n>> {
     let overloads = FUNCTIONS.get(call.func_name.as_str())?.iter();
     overloads
@@ -45,12 +45,12 @@ pub(super) fn result<'n>(call: &CallExpr, operands: &[Shape<'n>]) -> Option<Shap
 }
 
 impl Signature {
-    /// Reads `(list(A), int) A`.
+    /// Parses a signature such as `(list(A), int) A`.
     pub(super) fn read(mut text: &'static str) -> Signature {
         Signature { operands: read_type(&mut text).inner, result: read_type(&mut text) }
     }
 
-    /// What it gives for these operands, if it takes them.
+    /// The result type for these operands, if the overload accepts them.
     pub(super) fn result<'n>(&self, operands: &[Shape<'n>]) -> Option<Shape<'n>> {
         let mut bound = Bound::default();
         (self.operands.len() == operands.len() && bound.take(&self.operands, operands))
@@ -73,7 +73,7 @@ fn read_type(rest: &mut &'static str) -> Shape<'static> {
     shape
 }
 
-/// What the variables stand for in one call.
+/// The bindings of the type variables in one call.
 #[derive(Default)]
 struct Bound<'n>([Option<Shape<'n>>; VARIABLES.len()]);
 

@@ -1,4 +1,4 @@
-//! From the text of an expression to a tree of bounded depth, in which each thing has one spelling.
+//! Parses an expression into a normalized tree of bounded depth.
 
 use cel::common::ast::{
     CallExpr, ComprehensionExpr, EntryExpr, Expr, ListExpr, LiteralValue, MapEntryExpr, MapExpr, StructExpr,
@@ -10,15 +10,15 @@ use super::{convert, macros, signature};
 
 /// Longer expressions are refused: hand-written ones have some hundred characters.
 const BYTES_MAX: usize = 10_000;
-/// Brackets inside brackets. Each level costs the parser stack.
+/// Maximum bracket nesting. Each level uses parser stack.
 const NESTING_MAX: u16 = 40;
-/// Levels of the tree, where each link of `a + b + c` or `a.b.c` is one too. Each costs all who walk it stack.
+/// Maximum tree depth; each link of `a + b + c` or `a.b.c` is a level too. Each level uses stack in every traversal.
 const DEPTH_MAX: usize = 100;
 
-/// The variable in which the loops of the parser's macros gather their result.
+/// The variable in which the parser's loop macros accumulate their result.
 pub(super) const ACCUMULATOR: &str = "@result";
 
-/// Parses an expression of which nothing is known.
+/// Parses an untrusted expression.
 pub(super) fn parse(text: &str) -> Result<Expression, String> {
     if text.len() > BYTES_MAX {
         return Err(format!("must not be longer than {BYTES_MAX} bytes"));
@@ -30,7 +30,7 @@ pub(super) fn parse(text: &str) -> Result<Expression, String> {
     Ok(expression)
 }
 
-/// Refuses a tree that is too deep, and takes it apart: to drop it whole would take as much stack as to walk it.
+/// Rejects a tree that is too deep, and dismantles it, because a recursive drop would use as much stack as a traversal.
 pub(super) fn bound_depth(expression: &mut Expression) -> Result<(), String> {
     fn fits(expression: &Expression, levels: usize) -> bool {
         levels > 0 && inner(expression).into_iter().all(|part| fits(part, levels - 1))
@@ -45,7 +45,8 @@ pub(super) fn bound_depth(expression: &mut Expression) -> Result<(), String> {
     Err(format!("must not nest more than {DEPTH_MAX} operations"))
 }
 
-/// Makes one name of `sets.contains` and of `google.protobuf.Duration`, and `namespace` of `__namespace__`.
+/// Joins qualified names such as `sets.contains` and `google.protobuf.Duration`, and maps `__namespace__` to
+/// `namespace`.
 fn respell(expression: &mut Expression) {
     inner_mut(expression).into_iter().for_each(respell);
     match &mut expression.expr {
@@ -71,7 +72,7 @@ fn respell(expression: &mut Expression) {
     }
 }
 
-/// `math.greatest(a, b, c)` is a function of one list, under another name.
+/// Rewrites `math.greatest(a, b, c)` as a call of another function that takes one list.
 fn respell_extreme(call: &mut CallExpr) {
     call.func_name = match call.func_name.as_str() {
         "math.greatest" => "math.@max".to_owned(),
@@ -93,7 +94,7 @@ pub(super) fn unknown_function(expression: &Expression) -> Option<&str> {
     }
 }
 
-/// The name, if the expression is nothing else.
+/// The name, if the expression is an identifier.
 pub(super) fn name(expression: &Expression) -> Option<&str> {
     match &expression.expr {
         Expr::Ident(name) => Some(name),
@@ -101,7 +102,7 @@ pub(super) fn name(expression: &Expression) -> Option<&str> {
     }
 }
 
-/// The text, if the expression is nothing else.
+/// The string, if the expression is a string literal.
 pub(super) fn text(expression: &Expression) -> Option<&str> {
     match &expression.expr {
         Expr::Literal(LiteralValue::String(text)) => Some(text.inner()),
@@ -109,22 +110,22 @@ pub(super) fn text(expression: &Expression) -> Option<&str> {
     }
 }
 
-/// An expression that stood in no text.
+/// A synthesized expression, without a source position.
 pub(super) fn made(expr: Expr) -> Expression {
     Expression { id: 0, expr }
 }
 
-/// A text as an expression.
+/// A string literal.
 pub(super) fn literal(text: &str) -> Expression {
     made(Expr::Literal(LiteralValue::String(text.to_owned().into())))
 }
 
-/// A call of a function that is no method.
+/// A call of a global function.
 pub(super) fn call(function: &str, args: Vec<Expression>) -> Expression {
     made(Expr::Call(CallExpr { func_name: function.to_owned(), target: None, args }))
 }
 
-/// The expressions directly inside an expression, borrowed as it is.
+/// The direct subexpressions of an expression, borrowed mutably or immutably.
 macro_rules! parts {
     ($expression:ident $(, $mutable:tt)?) => {{
         let mut parts = Vec::new();
@@ -156,12 +157,12 @@ macro_rules! parts {
     }};
 }
 
-/// The expressions directly inside an expression; of a call, what it is called on comes first.
+/// The direct subexpressions of an expression. A call's target comes first.
 pub(super) fn inner(expression: &Expression) -> Vec<&Expression> {
     parts!(expression)
 }
 
-/// The same, to be changed.
+/// Like [`inner`], but mutable.
 pub(super) fn inner_mut(expression: &mut Expression) -> Vec<&mut Expression> {
     parts!(expression, mut)
 }

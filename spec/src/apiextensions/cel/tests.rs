@@ -1,4 +1,4 @@
-//! Rules as definitions bring them, on objects as requests bring them.
+//! Tests of CEL rules in definitions, evaluated on objects from requests.
 
 mod kubernetes;
 mod limits;
@@ -20,7 +20,7 @@ fn ruled(rules: &str) -> Kind {
     ))
 }
 
-/// Expressions that hold for every object, one or more for each function of the libraries.
+/// Expressions that are true for every object, at least one per library function.
 fn truths() -> impl Iterator<Item = &'static str> {
     include_str!("truths.txt").lines().filter(|line| !line.starts_with("//"))
 }
@@ -44,7 +44,7 @@ fn the_functions_of_kubernetes_are_here() {
     }
 }
 
-/// A rule, the `spec` of an object, and what is said if the object breaks the rule.
+/// A rule, an object's `spec`, and the expected message if the object violates the rule.
 const CASES: &[(&str, &str, Option<&str>)] = &[
     ("{rule: 'self.min <= self.max', message: min is above max}", "{min: 1, max: 2}", None),
     (
@@ -214,6 +214,6 @@ fn keyed_lists_are_equal_in_any_order_and_their_items_are_found_again() {
         assert!(changed(&kind, old, &turned(2), Target::Main).is_ok());
         assert!(changed(&kind, old, &turned(3), Target::Main).is_err());
     }
-    // A rule may demand a change.
+    // A rule may require a change.
     assert!(changed(&list("true", "self.v > oldSelf.v"), old, &turned(3), Target::Main).is_err());
 }

@@ -1,7 +1,7 @@
-//! Whether the rules of a schema can work on its objects: asked when a definition is written, so that its author hears
-//! of a misspelled field or a loop without bounds, and not the first user.
+//! Validates a schema's rules when a definition is written, so that a misspelled field or an unbounded loop is reported
+//! to its author and not to its first user.
 //!
-//! Limits and words are those of `pkg/apis/apiextensions/validation` upstream.
+//! Limits and messages are those of `pkg/apis/apiextensions/validation` upstream.
 
 use std::cmp::Reverse;
 
@@ -10,14 +10,14 @@ use super::shape::{DYN, OPTIONAL, REQUEST_BYTES, Shape};
 use super::{RULES, Rule, checker, evaluate, syntax};
 use crate::field_error::{FieldErrors, Path};
 
-/// What one expression may cost, over all places of an object at which it is evaluated.
+/// Cost limit of one expression, summed over all places in an object where it is evaluated.
 const EXPRESSION_COST_MAX: u64 = 10_000_000;
-/// What all expressions of a schema may cost.
+/// Cost limit of all expressions of a schema.
 const SCHEMA_COST_MAX: u64 = 100_000_000;
-/// So many of the dearest expressions are named when all together cost too much.
+/// How many of the most expensive expressions are named when the total cost is too high.
 const DEAREST: usize = 4;
 
-/// Checks the rules of a schema that has no other faults.
+/// Validates the rules of a schema that has no other errors.
 pub(in super::super) fn validate(root: &Node, path: &Path<'_>, errors: &mut FieldErrors) {
     let mut validator =
         Validator { errors, defaults: evaluate::Evaluation::new(), total: 0, dear: Vec::new() };
@@ -35,12 +35,12 @@ pub(in super::super) fn validate(root: &Node, path: &Path<'_>, errors: &mut Fiel
     }
 }
 
-/// What the lists and maps around a node mean for its rules.
+/// How the enclosing lists and maps affect a node's rules.
 #[derive(Clone, Copy)]
 struct Place<'p> {
-    /// How many such values an object can have, if the schema bounds that.
+    /// Maximum number of occurrences of the value in an object, if the schema bounds it.
     times: Option<u64>,
-    /// The outermost list around it whose items cannot be found again in the object as it was.
+    /// The outermost enclosing list whose items cannot be correlated with those of the old object.
     unkeyed_list: Option<&'p Path<'p>>,
 }
 
@@ -48,7 +48,7 @@ struct Validator<'e> {
     errors: &'e mut FieldErrors,
     defaults: evaluate::Evaluation,
     total: u64,
-    /// Expressions that take a hundredth of the schema's budget or more, with their fields.
+    /// Expressions that use at least 1% of the schema's budget, with their field paths.
     dear: Vec<(u64, String)>,
 }
 
@@ -118,7 +118,7 @@ impl Validator<'_> {
     }
 }
 
-/// What a rule says besides its expressions.
+/// Validates the fields of a rule other than its expressions.
 fn declaration(rule: &Rule, node: &Node, path: &Path<'_>, place: Place<'_>, errors: &mut FieldErrors) {
     let declared = &rule.declared;
     let has_breaks = |text: &str| text.trim().contains(['\n', '\r']);

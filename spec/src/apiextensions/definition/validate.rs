@@ -1,4 +1,4 @@
-//! What is checked of a definition.
+//! Validation of definitions.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceColumnDefinition, CustomResourceDefinition, CustomResourceDefinitionNames,
@@ -15,12 +15,12 @@ use crate::resource::Target;
 use crate::validation;
 
 const SPEC: Path<'_> = Path::new("spec");
-/// The annotation without which nobody may add kinds to the groups of Kubernetes.
+/// The annotation that is required to add kinds to Kubernetes' own groups.
 const APPROVAL: &str = "api-approved.kubernetes.io";
 /// Upstream's bound.
 const SELECTABLE_FIELDS_MAX: usize = 8;
 
-/// Everything but the metadata of a definition; `old` is what is stored of it.
+/// Validates everything except the metadata; `old` is the stored definition.
 pub(super) fn definition(
     definition: &CustomResourceDefinition,
     old: Option<&CustomResourceDefinition>,
@@ -169,7 +169,7 @@ fn schemas(
         };
         let root = structural::compile(schema, &path, &mut patterns, errors);
         selectable_fields(own, &root, &SPEC.child("versions").index(index), errors);
-        // Rules that were taken once do not stand in the way of other changes, such as the end of the definition.
+        // Rules that were already accepted do not block other changes, such as deleting the definition.
         if errors.is_empty() && !stored.iter().any(|old| old.name == own.name && old.schema == own.schema) {
             cel::validate(&root, &path, errors);
         }
@@ -257,7 +257,7 @@ fn printer_column(path: &Path<'_>, column: &CustomResourceColumnDefinition, erro
     }
 }
 
-/// The step from what is stored.
+/// Validates an update against the stored definition.
 pub(super) fn update(
     definition: &CustomResourceDefinition,
     old: &CustomResourceDefinition,
@@ -280,7 +280,7 @@ pub(super) fn update(
     stored_versions(definition, target, errors);
 }
 
-/// Objects may be stored in versions that were the storage version once: those stay.
+/// Former storage versions cannot be removed, because objects may still be stored in them.
 fn stored_versions(definition: &CustomResourceDefinition, target: Target, errors: &mut FieldErrors) {
     let stored = definition.status.as_ref().and_then(|status| status.stored_versions.as_deref());
     let stored = stored.unwrap_or_default();

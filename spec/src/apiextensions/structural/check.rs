@@ -1,7 +1,7 @@
-//! What is wrong with a value, in upstream's words.
+//! Validates a value against a schema, with upstream's messages.
 //!
-//! Follows `pkg/apiserver/validation` and `pkg/apiserver/schema/listtype`. On an update whatever is as it was is left
-//! alone (ratcheting): a schema that became stricter does not stand in the way of other changes.
+//! Follows `pkg/apiserver/validation` and `pkg/apiserver/schema/listtype`. On an update, unchanged values are not
+//! checked (ratcheting), so a schema that became stricter does not block other changes.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,10 +13,10 @@ use crate::apiextensions::custom::read_metadata;
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::meta;
 
-/// Errors after which nothing more is looked for.
+/// Validation stops after this many errors.
 pub(in super::super) const ERRORS_MAX: usize = 100;
 
-/// Finds what is wrong.
+/// Collects validation errors.
 pub(in super::super) struct Checker<'e> {
     errors: &'e mut FieldErrors,
 }
@@ -26,7 +26,7 @@ impl<'e> Checker<'e> {
         Checker { errors }
     }
 
-    /// Checks a value; `old` is what it was, where that can be told.
+    /// Checks a value; `old` is its previous value, if it can be correlated.
     pub(in super::super) fn value(
         &mut self,
         value: &Value,
@@ -53,7 +53,7 @@ impl<'e> Checker<'e> {
         self.junctions(value, node, path);
     }
 
-    /// Checks an object with all its fields; `old` is what it was before the update that is checked.
+    /// Checks a top-level object and all its fields; `old` is the object before the update.
     pub(in super::super) fn root(&mut self, object: &Value, old: Option<&Value>, node: &Node) {
         let (Value::Object(fields), old) = (object, old.and_then(Value::as_object)) else { return };
         let is_lost =
@@ -115,7 +115,7 @@ impl<'e> Checker<'e> {
         }
     }
 
-    /// That of an embedded object, which needs no name.
+    /// Checks the metadata of an embedded object, which needs no name.
     fn metadata(&mut self, metadata: &Value, path: &Path<'_>) {
         let read = match read_metadata(metadata) {
             Ok(read) => read,
@@ -299,7 +299,7 @@ fn has_type(value: &Value, node: &Node) -> bool {
         return value.is_string() || is_integer(value);
     }
     match node.kind {
-        // Without a type nothing is said, and null is no value of any.
+        // A schema without a type accepts any value, and null matches no type.
         None => true,
         Some(Kind::Object) => value.is_object(),
         Some(Kind::Array) => value.is_array(),
@@ -314,13 +314,13 @@ fn is_integer(value: &Value) -> bool {
     value.as_number().and_then(whole).is_some()
 }
 
-/// The integer of 64 bits that a number is. As in Go's JSON, `1.0` is one too.
+/// The number as an `i64`, if it is whole. As in Go's JSON, `1.0` counts.
 pub(in super::super) fn whole(number: &Number) -> Option<i64> {
     let fits = |own: &f64| own.fract() == 0.0 && own.abs() < i64::MAX as f64;
     number.as_i64().or_else(|| number.as_f64().filter(fits).map(|own| own as i64))
 }
 
-/// Equal as JSON values: `1` and `1.0` are.
+/// JSON equality, under which `1` equals `1.0`.
 fn is_same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
@@ -328,13 +328,13 @@ fn is_same(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// Whether a number is a multiple of another, but for what decimals lose in binary: `0.3` is one of `0.1`.
+/// Whether `number` is a multiple of `factor` within floating-point error, so that `0.3` is a multiple of `0.1`.
 fn is_multiple(number: f64, factor: f64) -> bool {
     let times = number / factor;
     (times - times.round()).abs() <= times.abs() * 2.0 * f64::EPSILON
 }
 
-/// The items of a list as they were before an update. Only those of keyed lists are found again.
+/// The items of a list before an update. Only those of keyed lists can be correlated.
 pub(in super::super) struct Predecessors<'a> {
     keys: &'a [String],
     items: HashMap<Value, &'a Value>,
@@ -349,19 +349,19 @@ impl<'a> Predecessors<'a> {
         Predecessors { keys, items: old.iter().map(|item| (identity(item, keys), item)).collect() }
     }
 
-    /// What an item was.
+    /// The previous value of an item.
     pub(in super::super) fn of(&self, item: &Value) -> Option<&'a Value> {
         self.items.get(&identity(item, self.keys)).copied()
     }
 }
 
-/// The fields by which an item of a list is told from the others.
+/// The key fields that identify a list item.
 fn identity(item: &Value, keys: &[String]) -> Value {
     let keys = keys.iter().filter_map(|key| Some((key.clone(), item.get(key)?.clone())));
     Value::Object(keys.collect())
 }
 
-/// A value in messages about its limits: lists and objects are shown by their size.
+/// The value to show in an error about limits: lists and objects are shown by their size.
 fn measured(value: &Value) -> Shown {
     match value {
         Value::Array(items) => items.len().into(),

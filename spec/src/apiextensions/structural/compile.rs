@@ -1,7 +1,7 @@
-//! From a JSON schema to a [`Node`], with everything that is wrong with it.
+//! Compiles a JSON schema to a [`Node`], and reports all its errors.
 //!
-//! Follows `pkg/apiserver/schema/{convert,validation}.go`: types are said outside of `allOf` and the like, which hold
-//! checks of values only, so that every field has one place that says what it is.
+//! Follows `pkg/apiserver/schema/{convert,validation}.go`: types are declared outside of `allOf` and the like, which
+//! hold only value constraints, so that every field's type is declared in one place.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use super::super::pattern::{Pattern, Patterns};
 use super::{Additional, Bounds, Checks, Edge, Kind, List, Node, Range, rules};
 use crate::field_error::{FieldErrors, Path};
 
-/// The parts of one schema: some thousands in the largest ones that people use.
+/// Maximum number of nodes in one schema. The largest real schemas have a few thousand.
 const NODES_MAX: usize = 50_000;
 
-/// Compiles the schema of a version. What is returned is of use only if there were no errors.
+/// Compiles the schema of a version. The result is usable only if there were no errors.
 pub(in super::super) fn compile(
     schema: &JSONSchemaProps,
     path: &Path<'_>,
@@ -52,14 +52,14 @@ pub(in super::super) fn inner(schema: &JSONSchemaProps) -> Vec<&JSONSchemaProps>
     schema.properties.iter().flatten().map(|(_, field)| field).chain(items).chain(values).collect()
 }
 
-/// Where a schema stands.
+/// The position of a schema within its parent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    /// It is that of the objects themselves.
+    /// The schema of the top-level object.
     Root,
-    /// It is that of a field, an item or a value.
+    /// The schema of a field, a list item or a map value.
     Inside,
-    /// It is in `allOf`, `anyOf`, `oneOf` or `not`, where only values are checked.
+    /// Inside `allOf`, `anyOf`, `oneOf` or `not`, where only value constraints are allowed.
     Checks,
 }
 
@@ -198,7 +198,7 @@ fn bytes_min(node: &Node) -> u64 {
     let required = node.checks.required.iter().filter_map(|name| node.properties.get_key_value(name));
     let written = required.filter(|(_, field)| field.default.is_none());
     let fields = written.map(|(name, field)| (name.len() + r#""":,"#.len()) as u64 + field.bytes_min);
-    // Fields that are required many times over must not make it overflow.
+    // Capped so that repeatedly required fields cannot overflow it.
     (shortest.len() as u64 + fields.sum::<u64>()).min(u32::MAX.into())
 }
 

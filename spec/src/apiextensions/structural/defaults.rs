@@ -1,4 +1,4 @@
-//! Whether the defaults of a schema are values of it.
+//! Validates a schema's defaults against the schema.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use super::prune::prune;
 use super::{Additional, Node};
 use crate::field_error::{FieldErrors, Path};
 
-/// Checks the defaults in a schema that has no other faults.
+/// Checks the defaults in a schema that has no other errors.
 pub(super) fn check(node: &Node, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(default) = &node.default {
         let field = path.child("default");

@@ -1,6 +1,6 @@
-//! The formats of texts that are checked; others say something to people only.
+//! The string formats that are validated; others are only informational.
 //!
-//! The list is that of `pkg/apiserver/validation/formats.go`; numbers' formats are checked nowhere.
+//! The list is that of `pkg/apiserver/validation/formats.go`. Number formats are not validated.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -10,7 +10,7 @@ use k8s_openapi::jiff::civil::Date;
 
 use crate::meta;
 
-/// Whether `text` is of the format; true for formats that are not known.
+/// Whether `text` matches the format; true for unknown formats.
 pub(in super::super) fn matches(format: &str, text: &str) -> bool {
     match format {
         "date-time" | "datetime" => is_date_time(text),
@@ -35,7 +35,7 @@ pub(in super::super) fn matches(format: &str, text: &str) -> bool {
     }
 }
 
-/// RFC 3339 §5.6, without leap seconds: what Go reads.
+/// RFC 3339 §5.6 without leap seconds, as Go parses it.
 fn is_date_time(text: &str) -> bool {
     let Some((date, time)) = text.split_once(['T', 't']) else { return false };
     let Some((time, offset)) = time.find(['Z', 'z', '+', '-']).map(|at| time.split_at(at)) else {
@@ -53,7 +53,7 @@ fn is_date_time(text: &str) -> bool {
         && offset.strip_prefix(['+', '-']).map_or(offset.len() == 1, |offset| is_clock(offset, &["24", "60"]))
 }
 
-/// An address without the zeros that may lead its dotted numbers.
+/// Strips leading zeros from the dotted numbers of an address.
 fn without_zeros(text: &str) -> String {
     let numbers = text.split('.').map(|mut number| {
         while let [b'0', b'0'..=b'9', ..] = number.as_bytes() {
@@ -93,9 +93,9 @@ fn is_email(text: &str) -> bool {
     !user.is_empty() && !user.contains(char::is_whitespace) && !host.is_empty() && !host.contains([' ', '@'])
 }
 
-/// The nanoseconds of a duration such as `1h30m`, `-1.5s`, `2d` or `3 weeks`; `None` when it is none.
+/// Parses a duration such as `1h30m`, `-1.5s`, `2d` or `3 weeks` into nanoseconds; `None` if it is invalid.
 pub fn duration_nanos(text: &str) -> Option<i64> {
-    // Each by how it is written in short and in full.
+    // Each unit's short name, long name and nanoseconds.
     const UNITS: [(&str, &str, f64); 8] = [
         ("ns", "nano", 1.0),
         ("us µs μs", "micro", 1e3),

@@ -1,4 +1,4 @@
-//! Dropping fields that a schema does not know, and filling in those that it has a default for.
+//! Prunes unknown fields and fills in defaults.
 //!
 //! Follows `pkg/apiserver/schema/{pruning,defaulting}`.
 
@@ -10,12 +10,12 @@ use crate::apiextensions::custom::{read_metadata, unknown_metadata};
 /// Fields of every object, and of an embedded one, that are kept whatever the schema says.
 pub(super) const OWN_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Drops what the schema does not know; `dropped` is told the path of each.
+/// Drops unknown fields, and calls `dropped` with the path of each.
 pub(in super::super) fn prune(value: &mut Value, node: &Node, dropped: &mut dyn FnMut(&str)) {
     Pruner { path: String::new(), dropped }.value(value, node, false);
 }
 
-/// The same for the fields of an object itself, which has its metadata elsewhere.
+/// The same for the fields of a top-level object, whose metadata is stored separately.
 pub(in super::super) fn prune_fields(
     fields: &mut Map<String, Value>,
     node: &Node,
@@ -30,7 +30,7 @@ struct Pruner<'d> {
 }
 
 impl Pruner<'_> {
-    /// `is_preserved` says that it is an item of a list that keeps unknown fields.
+    /// `is_preserved` is true for an item of a list that preserves unknown fields.
     fn value(&mut self, value: &mut Value, node: &Node, is_preserved: bool) {
         match value {
             Value::Object(fields) => self.fields(fields, node, node.embedded, is_preserved),
@@ -46,7 +46,7 @@ impl Pruner<'_> {
     }
 
     fn fields(&mut self, fields: &mut Map<String, Value>, node: &Node, has_own: bool, is_preserved: bool) {
-        // Metadata that cannot be read stays, to be refused.
+        // Metadata that cannot be decoded is left for validation to reject.
         if node.embedded
             && let Some(metadata) = fields.get_mut("metadata").filter(|metadata| metadata.is_object())
             && let Ok(known) = read_metadata(metadata).and_then(serde_json::to_value)
@@ -84,17 +84,17 @@ impl Pruner<'_> {
     }
 }
 
-/// Bytes of JSON that defaults add to one object at most. Defaults within defaults multiply; an object that has got so many is
-/// too large to be stored.
+/// Maximum bytes of JSON that defaults add to one object. Nested defaults multiply; an object that reaches this limit
+/// is too large to be stored.
 const FILLED_BYTES_MAX: usize = 3 << 19;
 
-/// Fills in the defaults of an object's fields. A null where none may be counts as absent.
+/// Fills in the defaults of an object's fields. Null in a non-nullable field counts as absent.
 pub(in super::super) fn fill(fields: &mut Map<String, Value>, node: &Node) {
     Filler { bytes: 0 }.fields(fields, node);
 }
 
 struct Filler {
-    /// Filled in so far.
+    /// Bytes added so far.
     bytes: usize,
 }
 
@@ -139,7 +139,7 @@ impl Filler {
     }
 }
 
-/// Its JSON is no shorter than this, with the comma or bracket that follows it.
+/// A lower bound of the value's JSON length, including the comma or bracket that follows it.
 fn least_bytes(value: &Value) -> usize {
     2 + match value {
         Value::String(text) => text.len(),

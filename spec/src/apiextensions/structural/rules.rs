@@ -1,4 +1,4 @@
-//! What makes a schema structural, node by node.
+//! The per-node rules that make a schema structural.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,
@@ -11,7 +11,7 @@ use crate::field_error::{FieldErrors, Path, Shown};
 /// Types as messages list them.
 const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "string"];
 
-/// Checks one node of a schema, without those inside it.
+/// Checks one node of a schema, without its children.
 pub(super) fn check(schema: &JSONSchemaProps, path: &Path<'_>, place: Place, errors: &mut FieldErrors) {
     unsupported(schema, path, errors);
     match place {
@@ -29,7 +29,7 @@ pub(super) fn check(schema: &JSONSchemaProps, path: &Path<'_>, place: Place, err
     }
 }
 
-/// Parts of JSON schema that structural schemas do not have.
+/// Rejects the JSON Schema keywords that structural schemas do not support.
 fn unsupported(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     let mut refuse = |is_there: bool, field: &str| {
         if is_there {
@@ -56,10 +56,10 @@ fn unsupported(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErro
     }
 }
 
-/// Inside `allOf` and the like.
+/// Checks a node inside `allOf` and the like, which may only have value constraints.
 fn only_checks(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     let has_type = schema.type_.as_deref().is_some_and(|word| !word.is_empty());
-    // `anyOf: [{type: integer}, {type: string}]` is how tools write a number or a text.
+    // `anyOf: [{type: integer}, {type: string}]` is how generators express int-or-string.
     let is_number_or_text = matches!(schema.type_.as_deref(), Some("integer" | "string"));
     let extension = |is_there: Option<bool>| is_there == Some(true);
     for (is_there, field) in [
@@ -80,7 +80,7 @@ fn only_checks(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErro
     }
 }
 
-/// Outside of them every node says its type.
+/// Outside of `allOf` and the like, every node must declare its type.
 fn types(schema: &JSONSchemaProps, path: &Path<'_>, place: Place, errors: &mut FieldErrors) {
     let word = schema.type_.as_deref().unwrap_or_default();
     let field = path.child("type");
@@ -114,7 +114,7 @@ fn types(schema: &JSONSchemaProps, path: &Path<'_>, place: Place, errors: &mut F
     }
 }
 
-/// Of the metadata only the name may be restricted.
+/// Only the name fields of the metadata may be restricted.
 fn metadata(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     let metadata = schema.properties.as_ref().and_then(|own| own.get("metadata"));
     let others = metadata.and_then(|own| own.properties.as_ref()).into_iter().flatten();
@@ -188,7 +188,7 @@ fn list(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The items of a set are told apart as wholes.
+/// The items of a set must be atomic.
 fn set(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     let (Some("set"), Some(JSONSchemaPropsOrArray::Schema(items))) =
         (schema.x_kubernetes_list_type.as_deref(), &schema.items)
@@ -210,7 +210,7 @@ fn set(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Fields that `allOf` and the like speak of must be declared outside of them. Upstream asks that of the root only.
+/// Fields used in `allOf` and the like must also be declared outside of them. Upstream requires this only at the root.
 fn complete(outer: &JSONSchemaProps, schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     let junctions = [&schema.all_of, &schema.any_of, &schema.one_of];
     let inner = junctions.into_iter().flatten().flatten().chain(schema.not.as_deref());

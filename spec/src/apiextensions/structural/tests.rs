@@ -1,8 +1,8 @@
-//! Values at the limits that a schema sets them, and beyond.
+//! Tests of values at and beyond a schema's limits.
 
 use super::super::tests::{kind, made};
 
-/// What is said of a field, a value at its limit, one outside, and the words for that.
+/// A field's schema, a value at its limit, a value beyond it, and the expected message.
 const LIMITS: &[(&str, &str, &str, &str)] = &[
     (
         "type: string, minLength: 2",

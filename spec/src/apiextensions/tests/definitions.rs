@@ -1,4 +1,4 @@
-//! Definitions themselves: defaults, refusals, names and versions.
+//! Tests of definitions: defaults, validation errors, names and versions.
 
 use super::*;
 use crate::testing::{check_invalid, check_stored, update};

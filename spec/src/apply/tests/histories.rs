@@ -8,23 +8,23 @@ use serde_json::{Value, json};
 use super::{CONTAINERS, State, labels, spec};
 use crate::apply::*;
 
-/// What a random history is about: a field of each of the ways in which fields are merged.
+/// The field that a random history changes: one for each merge strategy.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Shape {
     /// Labels: a value for each key.
     Map,
-    /// Finalizers: texts that are there or not.
+    /// Finalizers: strings that are present or absent.
     Set,
-    /// Containers: objects that are told apart by their names.
+    /// Containers: objects that are identified by name.
     Items,
-    /// The selector: one value, however much is in it.
+    /// The selector: one atomic value.
     Atomic,
 }
 
 type Texts = BTreeMap<String, String>;
 
 impl Shape {
-    /// The parts that have owners of their own, with their values.
+    /// The separately owned parts, with their values.
     fn parts(self, wanted: &Texts) -> Texts {
         match self {
             Shape::Map => wanted.clone(),
@@ -40,7 +40,7 @@ impl Shape {
         }
     }
 
-    /// How the paths of the parts begin.
+    /// The common prefix of the parts' paths.
     fn root(self) -> &'static str {
         match self {
             Shape::Map => ".metadata.labels.",
@@ -50,7 +50,7 @@ impl Shape {
         }
     }
 
-    /// The path of a part, as people read it.
+    /// The human-readable path of a part.
     fn path(self, part: &str) -> String {
         let rest = match (self, part.split_once(' ')) {
             (Shape::Map, _) => part.to_owned(),
@@ -62,7 +62,7 @@ impl Shape {
         format!("{}{rest}", self.root())
     }
 
-    /// Writes what is wanted into an object.
+    /// Writes the desired parts into an object.
     fn put(self, mut object: Value, wanted: &Texts) -> Value {
         let items = || wanted.iter().map(|(name, image)| json!({"name": name, "image": image}));
         match self {
@@ -118,7 +118,7 @@ enum Step {
     ClientSideApply { wanted: Texts },
 }
 
-/// Steps name their managers by the place here.
+/// Steps refer to their managers by index in this list.
 const MANAGERS: [&str; 5] = ["m0", "m1", "m2", "kubectl", "kubectl-client-side-apply"];
 const SERVER_SIDE: u8 = 3;
 const CLIENT_SIDE: u8 = 4;
@@ -135,7 +135,7 @@ fn wanted() -> impl Strategy<Value = Texts> {
     prop::collection::btree_map("[a-d]", "[12]", 0..4)
 }
 
-/// A step of somebody who is not kubectl.
+/// A step by a manager other than kubectl.
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         3 => (0..3_u8, wanted(), any::<bool>())
@@ -144,7 +144,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A history that begins with client-side apply, and in which kubectl applies in both ways among others.
+/// A history that begins with client-side apply, then mixes both kinds of kubectl apply with other managers.
 fn migration() -> impl Strategy<Value = Vec<Step>> {
     let client_side = || wanted().prop_map(|wanted| Step::ClientSideApply { wanted });
     let later = prop_oneof![
@@ -164,7 +164,7 @@ fn in_words((manager, operation): Owner) -> String {
     format!("{:?}{version}", name(manager))
 }
 
-/// The conflicts that the caller is told of: each owner with the path of each field.
+/// The reported conflicts: each owner with the path of each field.
 fn told(done: &Result<(), ApplyError>) -> BTreeSet<(String, String)> {
     match done {
         Ok(()) => BTreeSet::new(),
@@ -175,13 +175,13 @@ fn told(done: &Result<(), ApplyError>) -> BTreeSet<(String, String)> {
     }
 }
 
-/// What parts there are and who owns each, told without trees.
+/// A flat model of the parts and their owners.
 #[derive(Debug, Default)]
 struct Model(BTreeMap<String, (String, BTreeSet<Owner>)>);
 
 impl Model {
-    /// The conflicts for which nothing was done: parts that others own with other values, and their owners.
-    /// What still is as in `known`, the parts that the manager's annotation names, is no conflict.
+    /// Returns the conflicts that blocked the apply: parts that others own with different values, and their owners. A
+    /// part that still has its value from `known`, the manager's annotation, is no conflict.
     fn apply(
         &mut self,
         manager: u8,
@@ -212,7 +212,7 @@ impl Model {
             let dropped = !wanted.contains_key(key) && owners.remove(&me);
             !(dropped && owners.is_empty())
         });
-        // An item that nobody named goes with all that is in it, whoever owns that.
+        // A removed item takes all its fields with it, whoever owns them.
         let items: BTreeSet<String> = self.0.keys().cloned().collect();
         self.0.retain(|key, _| key.split_once(' ').is_none_or(|(item, _)| items.contains(item)));
         BTreeSet::new()
@@ -234,7 +234,7 @@ impl Model {
     }
 }
 
-/// Goes through a history, and compares with the model after each step.
+/// Runs a history, and compares with the model after each step.
 fn check(shape: Shape, steps: &[Step]) -> Result<(), TestCaseError> {
     let (mut state, mut model) = (State::default(), Model::default());
     let config = |wanted: &Texts| shape.put(labels(json!({})), wanted);
@@ -280,7 +280,7 @@ fn check(shape: Shape, steps: &[Step]) -> Result<(), TestCaseError> {
         prop_assert_eq!(kept, last_applied.map(annotation), "{:?} after {:?}", shape, step);
         for owner in (0..=CLIENT_SIDE).flat_map(|own| [(own, Operation::Apply), (own, Operation::Update)]) {
             let mut paths = state.owned(name(owner.0), owner.1);
-            // The name of an item belongs to whoever the item does.
+            // An item's name has the same owners as the item.
             paths.retain(|path| path.starts_with(shape.root()) && !path.ends_with(".name"));
             let own: BTreeSet<String> = paths.into_iter().collect();
             let parts = model.0.iter().filter(|(_, (_, owners))| owners.contains(&owner));

@@ -1,4 +1,4 @@
-//! A Job as a row.
+//! The table row of a Job.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::jiff::Timestamp;
@@ -29,7 +29,7 @@ pub(super) fn cells(job: &Job, now: Timestamp) -> Vec<Cell> {
     workload::cells(own, spec.map(|spec| &spec.template), spec.and_then(|spec| spec.selector.as_ref()))
 }
 
-/// The first of these that holds.
+/// The first of these states that applies.
 fn state(job: &Job) -> &'static str {
     match () {
         () if holds(job, "Complete") => "Complete",

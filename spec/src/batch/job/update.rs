@@ -1,4 +1,4 @@
-//! What may change in a Job that exists.
+//! Validation of Job updates.
 //!
 //! Follows `pkg/apis/batch/validation` (ValidateJobUpdate).
 
@@ -11,7 +11,7 @@ use crate::field_error::FieldErrors;
 use crate::resource::Target;
 use crate::{meta, validation};
 
-/// Checks the step from `old` to `new`.
+/// Validates an update from `old` to `new`.
 pub(super) fn step(new: &Job, old: &Job, target: Target, errors: &mut FieldErrors) {
     match (target, &new.spec, &old.spec, &new.status) {
         (Target::Main, Some(spec), Some(old_spec), _) => main(spec, old_spec, old, errors),
@@ -22,7 +22,7 @@ pub(super) fn step(new: &Job, old: &Job, target: Target, errors: &mut FieldError
 
 fn main(new: &JobSpec, old: &JobSpec, stored: &Job, errors: &mut FieldErrors) {
     let path = SPEC;
-    // An Indexed Job may grow and shrink: as many pods at once as there are numbers.
+    // An Indexed Job may be resized if `completions` equals `parallelism`.
     let resizes = is_indexed(new) && new.completions.is_some() && new.completions == new.parallelism;
     if !resizes {
         meta::immutable(&path.child("completions"), &new.completions, &old.completions, errors);
@@ -48,7 +48,7 @@ fn main(new: &JobSpec, old: &JobSpec, stored: &Job, errors: &mut FieldErrors) {
     }
 }
 
-/// The pods of a Job without what those who queue Jobs may still say of them: where they run, and with how much.
+/// A Job's pod spec without the fields that queueing controllers may still change: placement and resources.
 fn unplaced(spec: &JobSpec) -> PodSpec {
     let mut pod = spec.template.spec.clone().unwrap_or_default();
     pod.containers

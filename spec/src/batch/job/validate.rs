@@ -1,4 +1,4 @@
-//! What a Job must look like.
+//! Validation of Jobs.
 
 use k8s_openapi::api::batch::v1::{
     JobSpec, PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule, SuccessPolicy,
@@ -10,12 +10,12 @@ use crate::core::workload::{self, SPEC};
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::{selector, validation};
 
-/// An Indexed Job runs no more pods at once, so that its status stays small.
+/// Maximum parallelism of an Indexed Job, which keeps its status small.
 const INDEXED_PARALLELISM_MAX: i32 = 100_000;
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 
-/// Checks the spec of a Job, or of the Jobs that a CronJob makes.
+/// Validates the spec of a Job or of a CronJob's Job template.
 pub(in crate::batch) fn spec(spec: &JobSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     for (field, value) in [
         ("parallelism", spec.parallelism.map(i64::from)),
@@ -59,7 +59,7 @@ fn indexed(spec: &JobSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// What only Jobs with numbered pods can have.
+/// Validates the fields that only Indexed Jobs may have.
 fn by_index(spec: &JobSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let (limit, max) = (spec.backoff_limit_per_index, spec.max_failed_indexes);
     let numbered = "requires indexed completion mode";
@@ -117,7 +117,7 @@ fn success_policy(policy: &SuccessPolicy, completions: i32, path: &Path<'_>, err
     }
 }
 
-/// How many numbers the ranges of a text have: `0,2-5`, ascending and below `completions`.
+/// Counts the indexes in a list of ranges such as `0,2-5`, which must be ascending and below `completions`.
 fn ranges(text: &str, completions: i32) -> Result<i32, String> {
     let (mut count, mut next) = (0, 0);
     for part in text.split(',') {
@@ -151,7 +151,7 @@ fn template(spec: &JobSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The selector is the server's own, unless the author says that it is not.
+/// The selector must be the generated one, unless `manualSelector` is set.
 pub(super) fn selector(spec: &JobSpec, errors: &mut FieldErrors) {
     let path = SPEC.child("selector");
     let Some(chosen) = &spec.selector else { return errors.required(&path, "") };

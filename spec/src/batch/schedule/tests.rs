@@ -1,4 +1,4 @@
-//! Schedules: what is read, and when it is due.
+//! Tests of schedule parsing and run times.
 
 use jiff::SignedDuration;
 use proptest::prelude::*;
@@ -9,7 +9,7 @@ fn at(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-/// The rules of New York, written out: tests must not depend on the machine's database.
+/// New York's rules, inlined so that tests do not depend on the machine's time zone database.
 fn new_york() -> TimeZone {
     TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").unwrap()
 }
@@ -48,9 +48,9 @@ fn a_time_zone_moves_the_times_and_its_clock_changes_are_seen() {
     for (schedule, after, next) in [
         ("0 9 * * *", "2026-01-01T00:00:00Z", "2026-01-01T14:00:00Z"),
         ("0 9 * * *", "2026-07-01T00:00:00Z", "2026-07-01T13:00:00Z"),
-        // At 02:00 on the 8th of March it is 03:00 at once.
+        // On 8 March the clock jumps from 02:00 to 03:00.
         ("30 2 * * *", "2026-03-08T00:00:00Z", "2026-03-09T06:30:00Z"),
-        // At 02:00 on the 1st of November it is 01:00 again.
+        // On 1 November the clock goes back from 02:00 to 01:00.
         ("30 1 * * *", "2026-11-01T05:00:00Z", "2026-11-01T05:30:00Z"),
         ("30 1 * * *", "2026-11-01T05:30:00Z", "2026-11-01T06:30:00Z"),
         ("0,30 1 * * *", "2026-11-01T05:00:00Z", "2026-11-01T05:30:00Z"),
@@ -110,7 +110,7 @@ fn what_is_no_schedule_is_told_why() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// The next time after a moment is the last one until itself, with none between.
+    /// `next` and `last` agree, and there is no run time in between.
     #[test]
     fn next_and_last_agree(minute in 0..60_u32, hour in 0..24_u32, start in 0..40_000_000_i64) {
         let schedule = Schedule::parse(&format!("{minute} {hour} * * *")).unwrap();

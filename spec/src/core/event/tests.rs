@@ -1,4 +1,4 @@
-//! Events: where they live, rows, fields.
+//! Events: namespaces, rows, fields.
 
 use expect_test::expect;
 

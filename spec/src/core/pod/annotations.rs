@@ -1,6 +1,6 @@
-//! Annotations by which a pod says how its containers run, beyond what Kubernetes has fields for.
+//! Pod annotations for runtime settings that Kubernetes has no fields for.
 //!
-//! Read in one place by who checks them (admission) and who acts on them (the node), so that what is accepted works.
+//! Admission and the node both parse them here, so that every accepted value works.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,17 +8,17 @@ use std::time::Duration;
 use super::egress::{Egress, InvalidEgressRule};
 use crate::field_error::{FieldErrors, Path};
 
-/// Requests that one instance answers before it is replaced; absent or 1: a fresh instance for each.
+/// Requests that one instance serves before it is replaced. If absent or 1, each request gets a fresh instance.
 pub const INSTANCE_REQUESTS: &str = "isopod.dev/instance-requests";
-/// Requests that one instance works on at a time; absent: 1.
+/// Requests that one instance handles concurrently. Default: 1.
 pub const INSTANCE_CONCURRENCY: &str = "isopod.dev/instance-concurrency";
-/// Seconds that an instance without requests is kept; absent: 60.
+/// Seconds that an idle instance is kept. Default: 60.
 pub const INSTANCE_IDLE: &str = "isopod.dev/instance-idle-seconds";
 /// Seconds that a request to an HTTP component may take, including its response body. If absent, only the wait for the
 /// response head is limited.
 pub const REQUEST_TIMEOUT: &str = "isopod.dev/request-timeout-seconds";
-/// Hosts outside the cluster that the pod may reach, as `api.example.com:443,*.example.org`; absent: none but those that
-/// its node lets all pods reach.
+/// Hosts outside the cluster that the pod may reach, as `api.example.com:443,*.example.org`. If absent, only those that
+/// its node allows for all pods.
 pub const EGRESS: &str = "isopod.dev/egress";
 
 const REQUESTS_MAX: u32 = 1_000_000;
@@ -27,45 +27,45 @@ const IDLE_MAX: u32 = 3600;
 const IDLE_DEFAULT: u32 = 60;
 const REQUEST_TIMEOUT_MAX: u32 = 86_400;
 
-/// Annotations as objects have them.
+/// An object's annotations.
 pub type Annotations = BTreeMap<String, String>;
 
-/// How often an instance of an HTTP component is used.
+/// Whether instances of an HTTP component are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Instances {
-    /// For one request, then never again.
+    /// Each request gets a new instance.
     Fresh,
-    /// For several.
+    /// An instance serves several requests.
     Reused(Reuse),
 }
 
-/// The bounds of an instance that is used again.
+/// The limits of a reused instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reuse {
-    /// Requests it answers in all.
+    /// Total requests that it serves.
     pub requests: u32,
-    /// Requests it works on at a time.
+    /// Requests that it handles concurrently.
     pub at_a_time: u32,
-    /// How long it is kept without one.
+    /// How long it is kept while idle.
     pub idle: Duration,
 }
 
-/// A value that is none.
+/// An invalid annotation value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("annotation {annotation}: {detail}")]
 pub struct BadAnnotation {
-    /// Its name.
+    /// The annotation's name.
     pub annotation: &'static str,
     pub(super) detail: String,
 }
 
-/// What a pod's annotations say of its instances.
+/// Parses the instance settings in a pod's annotations.
 pub fn instances(annotations: Option<&Annotations>) -> Result<Instances, BadAnnotation> {
     let requests = number(annotations, INSTANCE_REQUESTS, REQUESTS_MAX)?.unwrap_or(1);
     let at_a_time = number(annotations, INSTANCE_CONCURRENCY, CONCURRENCY_MAX)?;
     let idle = number(annotations, INSTANCE_IDLE, IDLE_MAX)?;
     if requests == 1 {
-        // Said of instances that are kept, and none is.
+        // These settings apply only to reused instances.
         let unused = [(INSTANCE_CONCURRENCY, at_a_time), (INSTANCE_IDLE, idle)];
         if let Some((annotation, _)) =
             unused.into_iter().find(|(_, value)| value.is_some_and(|value| value > 1))

@@ -1,4 +1,4 @@
-//! Binding: the scheduler's decision, written into the pod.
+//! Binding: writes the scheduler's decision into the pod.
 //!
 //! Follows `pkg/registry/core/pod/storage` (BindingREST): a pod is bound once, and never while it is being deleted.
 
@@ -11,7 +11,7 @@ use crate::status::{GroupKind, GroupResource, Status};
 
 const BINDINGS: GroupResource<'_> = GroupResource { group: "", resource: "pods/binding" };
 
-/// Puts the pod on the node the binding names. A pod that is bound, gated or being deleted is a Conflict.
+/// Binds the pod to the node that the binding names. Returns a Conflict if the pod is bound, gated or being deleted.
 pub fn bind(pod: &mut Pod, binding: &Binding, now: Timestamp) -> Result<(), Status> {
     let name = pod.metadata.name.clone().unwrap_or_default();
     validate(&name, binding)?;

@@ -1,4 +1,4 @@
-//! What a container must look like.
+//! Validation of containers.
 //!
 //! Follows `pkg/apis/core/validation` (validateContainer).
 
@@ -18,7 +18,7 @@ const PULL_POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
 const MESSAGE_POLICIES: &[&str] = &["File", "FallbackToLogsOnError"];
 const PROPAGATIONS: &[&str] = &["Bidirectional", "HostToContainer", "None"];
 
-/// Only in a pod: a template may hold a blank, for something else to fill in.
+/// Checked only in pods: a template's image may be a blank placeholder that something else fills in.
 pub(super) fn image(container: &Container, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(image) = container.image.as_deref().filter(|image| image.trim() != *image) {
         errors.invalid(&path.child("image"), image, "must not have leading or trailing whitespace");
@@ -256,7 +256,7 @@ pub(super) fn resources(requirements: &ResourceRequirements, path: &Path<'_>, er
     }
 }
 
-/// Native resources may be promised more often than there are; hardware may not.
+/// Native resources may be overcommitted; extended resources and huge pages may not.
 fn may_overcommit(name: &str) -> bool {
     (!name.contains('/') || name.contains("kubernetes.io/")) && !name.starts_with("hugepages-")
 }

@@ -1,7 +1,7 @@
-//! What a pod says when its author did not.
+//! Defaults of pods.
 //!
-//! Follows `pkg/apis/core/v1/defaults.go`. Some defaults belong to pods only, not to the templates of workloads:
-//! those would change what is stored for every workload.
+//! Follows `pkg/apis/core/v1/defaults.go`. Some defaults apply only to pods and not to the templates of workloads,
+//! where they would change the stored form of every workload.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::quantity;
 /// Mode of files from ConfigMaps, Secrets and the like: 0644.
 const FILE_MODE: i32 = 0o644;
 
-/// Seconds a projected service account token is good for.
+/// Default lifetime of a projected service account token, in seconds.
 const TOKEN_SECONDS: i64 = 3600;
 
 /// Defaults of a pod.
@@ -59,7 +59,7 @@ pub(super) fn pod_spec(spec: &mut PodSpec) {
     spec.overhead.iter_mut().for_each(amounts);
 }
 
-/// `serviceAccount` is the old name of `serviceAccountName`; both are kept and the same.
+/// `serviceAccount` is the deprecated alias of `serviceAccountName`; both are kept equal.
 fn service_account(spec: &mut PodSpec) {
     if let Some(old) = spec.service_account.clone().filter(|name| !name.is_empty()) {
         text(&mut spec.service_account_name, &old);
@@ -83,7 +83,7 @@ fn container(container: &mut Container) {
     container.lifecycle.iter_mut().for_each(lifecycle);
 }
 
-/// An ephemeral container has no ports, probes or resources to fill.
+/// An ephemeral container has no ports, probes or resources to default.
 fn ephemeral_container(container: &mut EphemeralContainer) {
     image_pull_policy(&mut container.image_pull_policy, container.image.as_deref());
     text(&mut container.termination_message_path, "/dev/termination-log");
@@ -100,7 +100,7 @@ fn environment(variables: Option<&mut Vec<EnvVar>>) {
     }
 }
 
-/// A tag that moves is pulled each time, anything else once.
+/// The default is `Always` for the `latest` tag, and `IfNotPresent` otherwise.
 fn image_pull_policy(policy: &mut Option<String>, image: Option<&str>) {
     text(policy, if moves(image.unwrap_or_default()) { "Always" } else { "IfNotPresent" });
 }
@@ -120,7 +120,7 @@ fn amounts(list: &mut BTreeMap<String, Quantity>) {
     list.values_mut().for_each(quantity::canonicalize);
 }
 
-/// Who only says how much a container may use is given as much.
+/// A resource with a limit but no request gets a request equal to the limit.
 fn requests_from_limits(resources: &mut ResourceRequirements) {
     let Some(limits) = resources.limits.as_ref().filter(|limits| !limits.is_empty()) else { return };
     let requests = resources.requests.get_or_insert_default();

@@ -1,4 +1,4 @@
-//! Which hosts outside the cluster pods may reach. None, unless a rule says so.
+//! Rules for the hosts outside the cluster that pods may reach. The default is to deny.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,33 +16,33 @@ pub fn is_node_host(host: &str) -> bool {
     host.eq_ignore_ascii_case(NODE_HOST) || host.parse() == Ok(NODE_HOST_ADDRESS)
 }
 
-/// The hosts that pods may reach outside.
+/// The hosts outside the cluster that pods may reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Egress {
     rules: Vec<EgressRule>,
 }
 
-/// Hosts and a port: `api.example.com`, `*.example.com:443`, `192.0.2.7:8080`, `[2001:db8::1]`, `*`.
+/// A host pattern and an optional port: `api.example.com`, `*.example.com:443`, `192.0.2.7:8080`, `[2001:db8::1]`, `*`.
 ///
-/// A rule of a name never leads to this host, its link or an unspecified address, whatever the name resolves
-/// to: such an address has to be named itself.
+/// A name rule never allows a loopback, link-local or unspecified address, whatever the name resolves to. Such an
+/// address must be listed explicitly.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct EgressRule {
     host: Hosts,
-    /// Any, if none.
+    /// `None` allows any port.
     port: Option<u16>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Hosts {
     Any,
-    /// Those whose names end in this, with its leading dot.
+    /// Names that end in this suffix, which includes the leading dot.
     Below(String),
     Name(String),
     Addr(IpAddr),
 }
 
-/// A text that is no egress rule.
+/// A string that is not a valid egress rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an egress rule like api.example.com:443, *.example.com or 192.0.2.7:8080")]
 pub struct InvalidEgressRule {
@@ -50,7 +50,7 @@ pub struct InvalidEgressRule {
 }
 
 impl Egress {
-    /// Egress by these rules: what one of them allows is allowed.
+    /// Allows whatever any of these rules allows.
     pub fn new(rules: Vec<EgressRule>) -> Egress {
         Egress { rules }
     }
@@ -65,7 +65,7 @@ impl Egress {
         self.rules.is_empty()
     }
 
-    /// Whether a connection to this host may leave. The host is as in a URI, without brackets.
+    /// Whether a connection to this host and port is allowed. The host is as in a URI, without brackets.
     pub fn allows(&self, host: &str, port: u16) -> bool {
         self.rules
             .iter()
@@ -134,7 +134,7 @@ impl Hosts {
     }
 }
 
-/// Whether the address is neither of this host nor of its link (where cloud metadata services are).
+/// Whether the address is neither local to this host nor link-local (where cloud metadata services are).
 fn is_outside(addr: IpAddr) -> bool {
     match addr.to_canonical() {
         IpAddr::V4(addr) => {
@@ -144,7 +144,7 @@ fn is_outside(addr: IpAddr) -> bool {
     }
 }
 
-/// Rules separated by commas; spaces around them do not count.
+/// Parses comma-separated rules, ignoring the spaces around them.
 impl FromStr for Egress {
     type Err = InvalidEgressRule;
 
@@ -226,7 +226,7 @@ mod tests {
             ("192.0.2.7:8080", "192.0.2.8", 8080, false),
             ("2001:db8::1", "2001:db8::1", 80, true),
             ("[2001:db8::1]:80", "2001:db8::1", 80, true),
-            // This host and its link have to be named.
+            // Loopback and link-local addresses must be listed explicitly.
             ("*", "127.0.0.1", 80, false),
             ("*", "169.254.169.254", 80, false),
             ("*", "::1", 80, false),

@@ -1,4 +1,4 @@
-//! Ephemeral containers: added to a pod that runs, to look at it from inside, and part of it until its end.
+//! Ephemeral containers: added to a running pod for debugging, and never removed from it.
 //!
 //! Follows `pkg/apis/core/validation` (validateEphemeralContainers, ValidatePodEphemeralContainersUpdate) and
 //! `pkg/registry/core/pod` (podEphemeralContainersStrategy).
@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::{SPEC, containers};
 use crate::field_error::{FieldErrors, Path};
 
-/// The container that an ephemeral one is, for those who run it.
+/// Converts an ephemeral container to a regular one, for runtimes.
 pub fn as_container(own: &EphemeralContainer) -> Container {
     let own = own.clone();
     Container {
@@ -41,7 +41,7 @@ pub fn as_container(own: &EphemeralContainer) -> Container {
     }
 }
 
-/// The pod as it was, with the ephemeral containers that `pod` has now.
+/// Resets `pod` to `old`, except for its ephemeral containers.
 pub(super) fn keep_all_else(pod: &mut Pod, old: &Pod) {
     let own = pod.spec.take().and_then(|spec| spec.ephemeral_containers);
     pod.spec.clone_from(&old.spec);
@@ -55,7 +55,7 @@ pub(super) fn keep_all_else(pod: &mut Pod, old: &Pod) {
     };
 }
 
-/// Checks them by themselves, and against the rest of the pod.
+/// Validates the ephemeral containers, individually and against the rest of the pod.
 pub(super) fn all(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let list = path.child("ephemeralContainers");
     let own = spec.ephemeral_containers.as_deref().unwrap_or_default();
@@ -79,7 +79,7 @@ pub(super) fn all(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// What only a container can have that belongs to the pod from its beginning.
+/// Rejects the fields that only regular containers may have.
 fn refuse_fields(container: &Container, path: &Path<'_>, errors: &mut FieldErrors) {
     let resources = container.resources.as_ref();
     let asks =
@@ -107,7 +107,7 @@ fn refuse_fields(container: &Container, path: &Path<'_>, errors: &mut FieldError
     }
 }
 
-/// Checks the step from `old` to `new`: they come, and stay as they came.
+/// Validates an update: ephemeral containers can be added, but not changed or removed.
 pub(super) fn step(new: &PodSpec, old: &PodSpec, errors: &mut FieldErrors) {
     all(new, &SPEC, errors);
     let path = SPEC.child("ephemeralContainers");
@@ -134,9 +134,9 @@ mod tests {
     const POD: &str = "{metadata: {name: a, labels: {x: one}}, spec: {containers: [{name: c, image: i:1}],
         ephemeralContainers: [{name: e, image: i:1}]}}";
 
-    /// What is stored of the pod with these ephemeral containers, or why it is refused.
+    /// The stored pod after an update with these ephemeral containers, or the error.
     fn with(own: &str) -> Result<Pod, String> {
-        // What else the request says is not looked at.
+        // The rest of the request is ignored.
         let new = POD
             .replace(OWN, own)
             .replace("x: one", "x: two")

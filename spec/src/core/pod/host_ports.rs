@@ -1,22 +1,22 @@
-//! Ports of the machine that pods want: two pods of one node cannot have the same.
+//! Host ports of pods. Two pods on one node cannot use the same one.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-/// A port of the machine.
+/// A port on the host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
-    /// Empty: on all addresses.
+    /// The bind address; empty for all addresses.
     pub address: String,
-    /// Its number.
+    /// The port number.
     pub port: i32,
 }
 
 impl HostPort {
-    /// True when both cannot be had at once.
+    /// True when the two cannot be bound at the same time.
     pub fn collides(&self, other: &HostPort) -> bool {
         let same_address =
             self.address.is_empty() || other.address.is_empty() || self.address == other.address;
@@ -24,7 +24,7 @@ impl HostPort {
     }
 }
 
-/// Those that the pod's containers declare, and the sidecars that run beside them.
+/// The host ports that the pod's containers and sidecars declare.
 pub fn of(spec: &PodSpec) -> BTreeSet<HostPort> {
     let first = spec.init_containers.iter().flatten();
     let sidecars = first.filter(|container| container.restart_policy.as_deref() == Some("Always"));

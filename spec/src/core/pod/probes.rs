@@ -1,4 +1,4 @@
-//! What probes and lifecycle hooks must look like.
+//! Validation of probes and lifecycle hooks.
 //!
 //! Follows `pkg/apis/core/validation` (validateProbe, validateHandler, validateLifecycle).
 
@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 use crate::field_error::{FieldErrors, Path};
 use crate::validation;
 
-/// Checks everything that is asked of a running container.
+/// Validates a container's lifecycle hooks and probes.
 pub(super) fn all(container: &Container, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(lifecycle) = &container.lifecycle {
         let path = path.child("lifecycle");
@@ -80,7 +80,7 @@ enum Action<'a> {
     Sleep(i64),
 }
 
-/// Exactly one action, and that one well formed.
+/// A handler must have exactly one action, which must be valid.
 fn handler(actions: &[Option<(&str, Action<'_>)>; 4], path: &Path<'_>, errors: &mut FieldErrors) {
     let mut given = actions.iter().flatten();
     let Some((field, action)) = given.next() else {

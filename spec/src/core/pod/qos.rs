@@ -1,4 +1,4 @@
-//! The quality of service a pod gets: how much it was promised decides who goes first when memory is short.
+//! A pod's quality of service class, which decides the eviction order under memory pressure.
 //!
 //! <https://kubernetes.io/docs/concepts/workloads/pods/pod-qos/>
 
@@ -14,14 +14,14 @@ use crate::quantity::Amount;
 pub enum QosClass {
     /// Every container has cpu and memory limits, and requests equal to them.
     Guaranteed,
-    /// Something was asked for.
+    /// Some requests or limits are set.
     Burstable,
-    /// Nothing was asked for.
+    /// No requests or limits are set.
     BestEffort,
 }
 
 impl QosClass {
-    /// As `status.qosClass` has it.
+    /// The value of `status.qosClass`.
     pub const fn as_str(self) -> &'static str {
         match self {
             QosClass::Guaranteed => "Guaranteed",
@@ -54,7 +54,7 @@ pub fn class(spec: &PodSpec) -> QosClass {
     }
 }
 
-/// An amount that counts: zero is as good as not asked.
+/// Zero counts as not set.
 fn amount(list: Option<&BTreeMap<String, Quantity>>, name: &str) -> Option<Amount> {
     list?.get(name).and_then(|quantity| Amount::try_from(quantity).ok()).filter(|amount| !amount.is_zero())
 }

@@ -26,7 +26,7 @@ pub(super) fn keep_all_else(pod: &mut Pod, old: &Pod) {
     }
 }
 
-/// If the containers are not the same ones, they are all taken over, for [`step`] to reject.
+/// If the container names differ, the new containers are copied whole, for [`step`] to reject.
 fn copy_resources(containers: &mut Vec<Container>, new: Vec<Container>) {
     if !same_names(containers, &new) {
         *containers = new;

@@ -1,4 +1,4 @@
-//! A container's `restartPolicyRules`: what an exit code leads to.
+//! A container's `restartPolicyRules`, which map exit codes to actions.
 //!
 //! Follows `pkg/apis/core/validation` (validateContainerRestartPolicy).
 
@@ -11,7 +11,7 @@ const RESTART_ALL: &str = "RestartAllContainers";
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 
-/// What a rule asks for.
+/// The action of a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleAction {
     /// Restart this container.

@@ -1,4 +1,4 @@
-//! What a pod says about where it may run.
+//! Validation of a pod's scheduling constraints.
 //!
 //! Follows `pkg/apis/core/validation` (validateAffinity, ValidateTolerations, validateTopologySpreadConstraints).
 
@@ -12,7 +12,7 @@ use crate::core::node::TAINT_EFFECTS;
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::{meta, selector, validation};
 
-/// The condition of a new pod that is held back by its gates.
+/// The condition of a new pod that has scheduling gates.
 pub(super) fn gated_condition(metadata: &ObjectMeta) -> PodCondition {
     PodCondition {
         type_: "PodScheduled".to_owned(),
@@ -87,7 +87,7 @@ fn node_affinity(affinity: &NodeAffinity, path: &Path<'_>, errors: &mut FieldErr
     }
 }
 
-/// The nodes that a pod or a volume insists on.
+/// Validates the required node selector of a pod or a volume.
 pub(crate) fn node_selector(selector: &NodeSelector, path: &Path<'_>, errors: &mut FieldErrors) {
     let list = path.child("nodeSelectorTerms");
     if selector.node_selector_terms.is_empty() {
@@ -154,7 +154,8 @@ fn node_requirement(requirement: &NodeSelectorRequirement, path: &Path<'_>, erro
     }
 }
 
-/// Terms of one pod's affinity, of its anti-affinity, or of its spreading. Upstream has no bound; the scheduler holds each against all others.
+/// Maximum number of terms in a pod's affinity, anti-affinity or topology spread. Upstream has no limit, but the
+/// scheduler compares each term with all others.
 const TERMS_MAX: usize = 256;
 
 fn pod_terms(
@@ -219,7 +220,7 @@ fn topology_key(key: &str, path: &Path<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Those of a pod or of a RuntimeClass.
+/// Validates the tolerations of a pod or a RuntimeClass.
 pub(crate) fn tolerations(tolerations: Option<&[Toleration]>, list: &Path<'_>, errors: &mut FieldErrors) {
     for (index, item) in tolerations.unwrap_or_default().iter().enumerate() {
         toleration(item, &list.index(index), errors);
@@ -289,7 +290,7 @@ fn spread(constraints: &[TopologySpreadConstraint], path: &Path<'_>, errors: &mu
     }
 }
 
-/// Which nodes and domains a constraint compares.
+/// Validates the fields that select which nodes and domains a constraint compares.
 fn inclusion(constraint: &TopologySpreadConstraint, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(domains) = constraint.min_domains {
         let path = path.child("minDomains");

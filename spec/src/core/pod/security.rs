@@ -1,4 +1,4 @@
-//! What the security contexts of a pod and of its containers must look like.
+//! Validation of pod and container security contexts.
 //!
 //! Follows `pkg/apis/core/validation` (ValidatePodSecurityContext, ValidateSecurityContext).
 
@@ -11,7 +11,7 @@ use crate::validation::{self, Unique};
 const PROFILES: &[&str] = &["Localhost", "RuntimeDefault", "Unconfined"];
 const SYSCTL_BYTES_MAX: usize = 253;
 
-/// That of the pod, and the namespaces that it shares.
+/// Validates the pod's security context and the namespaces that it shares.
 pub(super) fn of_pod(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     if spec.share_process_namespace == Some(true) && spec.host_pid == Some(true) {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
@@ -36,7 +36,7 @@ pub(super) fn of_pod(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) 
     profiles(context.seccomp_profile.as_ref(), context.app_armor_profile.as_ref(), &path, errors);
 }
 
-/// That of a container.
+/// Validates a container's security context.
 pub(super) fn of_container(context: &SecurityContext, path: &Path<'_>, errors: &mut FieldErrors) {
     id(context.run_as_user, &path.child("runAsUser"), errors);
     id(context.run_as_group, &path.child("runAsGroup"), errors);

@@ -26,7 +26,7 @@ pub const DEFAULT_STORE: &str = "default";
 const MAX_ENTRIES: usize = 32;
 const MAX_NAME_BYTES: usize = 63;
 
-/// What backs a key-value store.
+/// The backend of a key-value store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyValueStore {
     /// The built-in store of this name in the pod's namespace.
@@ -35,7 +35,7 @@ pub enum KeyValueStore {
     Secret(String),
 }
 
-/// What backs a blob store.
+/// The backend of a blob store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BlobStore {
     /// A directory on a volume, by its path in the container.
@@ -112,7 +112,7 @@ pub fn secrets(annotations: Option<&Annotations>) -> impl Iterator<Item = String
     ))
 }
 
-/// The faults of the annotations of a pod or a template.
+/// The errors in the store annotations of a pod or a template.
 pub(super) fn faults(annotations: Option<&Annotations>) -> impl Iterator<Item = BadAnnotation> {
     let key_value = named_key_value_stores(annotations).err();
     [key_value, sqlite_databases(annotations).err(), blob_stores(annotations).err()].into_iter().flatten()

@@ -1,6 +1,6 @@
-//! A pod as a row; the Status column tells more than the phase.
+//! The table row of a pod. The Status column is more detailed than the phase.
 //!
-//! Follows `pkg/printers/internalversion` (printPod): people and scripts know these words.
+//! Follows `pkg/printers/internalversion` (printPod), because users and scripts rely on these values.
 
 use k8s_openapi::api::core::v1::{Container, ContainerState, ContainerStatus, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -10,7 +10,7 @@ use super::{condition, is_finished, phase};
 use crate::resource::Part;
 use crate::table::{Cell, Column, RowCondition, age};
 
-/// The fields that a row is made of, and those that selectors know.
+/// The fields that rows and field selectors need.
 pub(super) const ROW: Part = {
     const ALL: Part = Part::WHOLE;
     const META: Part = Part::only(&[
@@ -110,7 +110,7 @@ fn readiness_gates(pod: &Pod) -> String {
     format!("{open}/{}", gates.len())
 }
 
-/// What the statuses of the containers come to.
+/// A summary of the container statuses.
 struct Row {
     ready: usize,
     total: usize,
@@ -141,7 +141,7 @@ impl Row {
         row
     }
 
-    /// Reads the init containers up to the first that is not done; true when there is one.
+    /// Reads the init containers up to the first unfinished one. Returns whether there is one.
     fn read_init(&mut self, pod: &Pod) -> bool {
         let specs = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
         let statuses = pod.status.as_ref().and_then(|status| status.init_container_statuses.as_deref());
@@ -189,7 +189,7 @@ impl Row {
         }
     }
 
-    /// Once the pod runs, the restarts of what initialized it no longer matter.
+    /// Once the pod runs, the restarts of regular init containers are not counted.
     fn keep_only_sidecar_restarts(&mut self, pod: &Pod) {
         (self.restarts, self.last_restart) = (0, None);
         let specs = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The pod template of a workload: defaults and rules of the pod it stands for.
+//! Defaults and validation of a workload's pod template.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 
@@ -6,13 +6,13 @@ use super::{defaults, validate, warnings};
 use crate::field_error::{FieldErrors, Path};
 use crate::meta;
 
-/// Fills what a pod of this template would have.
+/// Sets the pod defaults that apply to a template.
 pub(crate) fn default_template(template: &mut PodTemplateSpec) {
     template.metadata.get_or_insert_default();
     defaults::pod_spec(template.spec.get_or_insert_default());
 }
 
-/// Checks the pods of this template, as far as they are known before they exist.
+/// Validates a template, as far as possible before its pods exist.
 pub(crate) fn validate_template(template: &PodTemplateSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let metadata = path.child("metadata");
     if let Some(labels) = template.metadata.as_ref().and_then(|meta| meta.labels.as_ref()) {
@@ -36,7 +36,7 @@ pub(crate) fn validate_template(template: &PodTemplateSpec, path: &Path<'_>, err
     }
 }
 
-/// What the author of the template is warned of.
+/// Warnings about a template.
 pub(crate) fn template_warnings(template: &PodTemplateSpec, path: &Path<'_>) -> Vec<String> {
     let mut all =
         template.spec.as_ref().map(|spec| warnings::of(spec, &path.child("spec"))).unwrap_or_default();

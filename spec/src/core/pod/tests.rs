@@ -1,4 +1,4 @@
-//! Pods: defaults, updates, deletion, binding; messages and rows in files of their own.
+//! Pods: defaults, updates, deletion, binding. Messages and rows are tested in separate files.
 
 use expect_test::expect;
 use serde_json::json;

@@ -1,6 +1,6 @@
-//! What may change in a pod that exists.
+//! Validation of pod updates.
 //!
-//! Follows `pkg/apis/core/validation` (ValidatePodUpdate, ValidatePodStatusUpdate): a pod runs as it was made, but
+//! Follows `pkg/apis/core/validation` (ValidatePodUpdate, ValidatePodStatusUpdate): a pod's spec is immutable, except
 //! for its images, its deadline and its tolerations.
 
 use k8s_openapi::api::core::v1::{
@@ -41,7 +41,7 @@ pub(super) fn keep_admitted(spec: &mut PodSpec, old: &PodSpec) {
     }
 }
 
-/// Checks the step from `old` to `new`.
+/// Validates an update from `old` to `new`.
 pub(super) fn step(new: &Pod, old: &Pod, target: Target, errors: &mut FieldErrors) {
     let (Some(spec), Some(old_spec)) = (&new.spec, &old.spec) else { return };
     match target {
@@ -61,7 +61,7 @@ pub(super) fn step(new: &Pod, old: &Pod, target: Target, errors: &mut FieldError
     }
 }
 
-/// They become endpoints, and parts of URLs. What was stored before is not held against a later write.
+/// Pod IPs must be valid because they become endpoints and parts of URLs. Values that are already stored are accepted.
 fn addresses(new: &Pod, old: &Pod, errors: &mut FieldErrors) {
     fn of(pod: &Pod) -> impl Iterator<Item = &str> {
         let status = pod.status.iter();
@@ -96,7 +96,7 @@ fn main(new: &PodSpec, old: &PodSpec, errors: &mut FieldErrors) {
     }
 }
 
-/// `new` as it would be had nothing changed that may.
+/// `new` with its mutable fields reset to those of `old`.
 fn with_updatable_fields_of(new: &PodSpec, old: &PodSpec) -> PodSpec {
     let mut spec = new.clone();
     keep_images(&mut spec.containers, &old.containers);
@@ -122,7 +122,8 @@ fn node_affinity(spec: &PodSpec) -> Option<&NodeAffinity> {
     spec.affinity.as_ref()?.node_affinity.as_ref()
 }
 
-/// Whether `new` goes to no node that `old` would not: so whoever holds a pod at a gate may choose its place.
+/// Whether `new` allows no node that `old` excludes. This lets the owner of a scheduling gate choose the pod's
+/// placement.
 fn is_narrowed(new: &PodSpec, old: &PodSpec) -> bool {
     fn required(spec: &PodSpec) -> &[NodeSelectorTerm] {
         let required = node_affinity(spec)
@@ -148,7 +149,7 @@ fn keep_images(containers: &mut [Container], old: &[Container]) {
     }
 }
 
-/// A deadline may be set, or moved nearer.
+/// A deadline may be set or shortened.
 fn deadline(new: &PodSpec, old: &PodSpec, errors: &mut FieldErrors) {
     let path = SPEC.child("activeDeadlineSeconds");
     match (new.active_deadline_seconds, old.active_deadline_seconds) {
@@ -163,7 +164,7 @@ fn deadline(new: &PodSpec, old: &PodSpec, errors: &mut FieldErrors) {
     }
 }
 
-/// Tolerations may be added; of an old one only the seconds may change.
+/// Tolerations may be added; in an existing one only `tolerationSeconds` may change.
 fn tolerations(new: &PodSpec, old: &PodSpec, errors: &mut FieldErrors) {
     let same = |a: &Toleration, b: &Toleration| {
         (&a.key, &a.operator, &a.value, &a.effect) == (&b.key, &b.operator, &b.value, &b.effect)
@@ -176,7 +177,7 @@ fn tolerations(new: &PodSpec, old: &PodSpec, errors: &mut FieldErrors) {
     }
 }
 
-/// Gates may be opened, never added.
+/// Scheduling gates may be removed, but not added.
 fn gates(new: &PodSpec, old: &PodSpec, errors: &mut FieldErrors) {
     let before = old.scheduling_gates.as_deref().unwrap_or_default();
     let added = new.scheduling_gates.iter().flatten().find(|gate| !before.contains(gate));

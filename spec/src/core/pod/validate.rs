@@ -1,7 +1,7 @@
-//! What a pod's spec must look like, whether in a pod or in a template.
+//! Validation of a pod spec, in a pod or in a template.
 //!
-//! Follows `pkg/apis/core/validation` (ValidatePodSpec): the same checks in the same order and words, for the
-//! fields that are honoured here. Containers, volumes and scheduling have their own files.
+//! Follows `pkg/apis/core/validation` (ValidatePodSpec): the same checks, order and messages for the supported fields.
+//! Containers, volumes and scheduling have their own files.
 
 use k8s_openapi::api::core::v1::{Container, HostAlias, PodSpec};
 
@@ -60,7 +60,7 @@ pub(super) fn spec(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// What is asked of a pod, and not of a template.
+/// Image checks that apply to pods but not to templates.
 pub(super) fn images(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let init = spec.init_containers.as_deref().unwrap_or_default();
     for (field, list) in [("containers", &*spec.containers), ("initContainers", init)] {
@@ -70,7 +70,7 @@ pub(super) fn images(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) 
     }
 }
 
-/// All of it is written into the pod's `resolv.conf`.
+/// Validates the DNS settings, all of which are written into the pod's `resolv.conf`.
 fn dns(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let is_own = spec.dns_policy.as_deref() == Some("None");
     let Some(config) = &spec.dns_config else {
@@ -91,7 +91,7 @@ fn dns(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
         validation::ip_address(&list.index(index), server, errors);
     }
     for (index, domain) in config.searches.iter().flatten().enumerate().filter(|(_, domain)| *domain != ".") {
-        // These may have underscores, and a dot at the end.
+        // Search domains may have underscores and a trailing dot.
         let faults = |domain: &str| {
             meta::dns_1123_subdomain_faults(&domain.strip_suffix('.').unwrap_or(domain).replace('_', "a"))
         };
@@ -151,7 +151,7 @@ fn unique_name(container: &Container, others: &[Container], path: &Path<'_>, err
     }
 }
 
-/// With the host's network a container port is a port of the host.
+/// With `hostNetwork`, a container port is also a host port.
 fn host_network_ports(spec: &PodSpec, container: &Container, path: &Path<'_>, errors: &mut FieldErrors) {
     if spec.host_network != Some(true) {
         return;
@@ -166,7 +166,7 @@ fn host_network_ports(spec: &PodSpec, container: &Container, path: &Path<'_>, er
     }
 }
 
-/// Two containers cannot have the same port of the host.
+/// Two containers cannot use the same host port.
 fn host_ports(containers: &[Container], list: &Path<'_>, errors: &mut FieldErrors) {
     let mut taken: Vec<String> = Vec::new();
     for (index, container) in containers.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! What volumes must look like.
+//! Validation of volumes.
 //!
 //! Follows `pkg/apis/core/validation` (ValidateVolumes).
 
@@ -43,7 +43,7 @@ const RESOURCE_FIELDS: &[&str] = &[
 const HOST_PATH_TYPES: &[&str] =
     &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
-/// The sources a volume names, as the manifest spells them.
+/// The sources that a volume sets, by their manifest field names.
 pub(super) fn sources(volume: &Volume) -> Vec<&'static str> {
     [
         ("awsElasticBlockStore", volume.aws_elastic_block_store.is_some()),
@@ -179,13 +179,13 @@ fn empty_dir(dir: &EmptyDirVolumeSource, path: &Path<'_>, errors: &mut FieldErro
     }
 }
 
-/// A path that must be there, and must not lead up.
+/// A host path must be set and must not contain `..`.
 pub(crate) fn machine_path(value: &str, path: &Path<'_>, errors: &mut FieldErrors) {
     required(Some(value), path, errors);
     no_way_up(value, path, errors);
 }
 
-/// A file or folder of the node.
+/// Validates a `hostPath` volume source.
 pub(crate) fn host_path(host: &HostPathVolumeSource, path: &Path<'_>, errors: &mut FieldErrors) {
     machine_path(&host.path, &path.child("path"), errors);
     validation::optional_word(&path.child("type"), host.type_.as_ref(), HOST_PATH_TYPES, errors);
@@ -275,7 +275,7 @@ fn projection(source: &VolumeProjection, path: &Path<'_>, errors: &mut FieldErro
     }
 }
 
-/// A field of the pod, one of `known` or an entry of its labels or annotations.
+/// Validates a reference to a pod field: one of `known`, a label or an annotation.
 pub(super) fn field_reference(
     selector: &ObjectFieldSelector,
     known: &[&str],
@@ -305,7 +305,7 @@ pub(super) fn field_reference(
     }
 }
 
-/// A request or limit of a container, and the unit in which it is told.
+/// Validates a reference to a container's request or limit, and its divisor.
 pub(super) fn resource_reference(
     selector: &ResourceFieldSelector,
     path: &Path<'_>,
@@ -327,7 +327,7 @@ pub(super) fn resource_reference(
     }
 }
 
-/// A path that stays below where it starts.
+/// Validates a relative path that must not escape its base directory.
 pub(super) fn descending_path(value: &str, path: &Path<'_>, errors: &mut FieldErrors) {
     if value.starts_with('/') {
         errors.invalid(path, value, "must be a relative path");

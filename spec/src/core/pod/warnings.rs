@@ -1,4 +1,4 @@
-//! What a client is warned of: fields that are allowed and do not do what their author thinks.
+//! Warnings about fields that are allowed but probably do not do what their author intends.
 //!
 //! Follows `pkg/api/pod/warnings.go` where upstream warns as well.
 

@@ -1,25 +1,25 @@
-//! Which Services have the nodes as their load balancer. The controller that gives them addresses and the nodes that open
-//! their ports both ask here.
+//! Decides which Services use the nodes as their load balancer. Shared by the controller that assigns their addresses
+//! and the nodes that open their ports.
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
 
 use super::{ServiceType, service_type};
 
-/// The older place of `loadBalancerSourceRanges`, with commas between the ranges.
+/// The legacy, comma-separated form of `loadBalancerSourceRanges`.
 const RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-/// What a Service asks of the nodes.
+/// How the nodes expose a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Balancer {
-    /// Nothing: it is of another type, or names the class of another load balancer.
+    /// Not exposed: it is of another type, or names the class of another load balancer.
     NotOurs,
-    /// Its ports, for everybody.
+    /// Its ports are open to all clients.
     Open,
-    /// Its ports, for some clients only.
+    /// Its ports are open to some clients only.
     Restricted,
 }
 
-/// What this Service asks of the nodes.
+/// Classifies a Service.
 pub fn of(service: &Service) -> Balancer {
     let Some(spec) = &service.spec else { return Balancer::NotOurs };
     if service_type(spec) != ServiceType::LoadBalancer || spec.load_balancer_class.is_some() {
@@ -35,14 +35,14 @@ pub fn of(service: &Service) -> Balancer {
     if is_open && internal_annotation(service).is_none() { Balancer::Open } else { Balancer::Restricted }
 }
 
-/// The annotation with which a Service asks a cloud for a load balancer without a public address.
+/// The Service's annotation, if any, that requests an internal cloud load balancer.
 #[doc(hidden)]
 pub fn internal_annotation(service: &Service) -> Option<&str> {
     let mut annotations = service.metadata.annotations.iter().flatten();
     annotations.find(|(key, value)| asks_for_internal(key, value)).map(|(key, _)| key.as_str())
 }
 
-/// Whether an annotation asks a cloud for a load balancer without a public address.
+/// Whether an annotation requests an internal cloud load balancer.
 #[doc(hidden)]
 pub fn asks_for_internal(key: &str, value: &str) -> bool {
     let (key, value) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
@@ -51,7 +51,7 @@ pub fn asks_for_internal(key: &str, value: &str) -> bool {
             || (key.contains("internal") && !matches!(value.as_str(), "" | "false")))
 }
 
-/// The addresses that its status names.
+/// The load balancer addresses in the Service's status.
 pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     status.and_then(|status| status.ingress.as_deref()).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! A Service as a row: type, addresses, ports.
+//! The table row of a Service: type, addresses, ports.
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::jiff::Timestamp;

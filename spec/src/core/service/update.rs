@@ -1,7 +1,7 @@
-//! What a Service keeps over an update: addresses and ports it was given, unless its type no longer has them.
+//! Preserves a Service's allocated addresses and ports across an update, unless its new type has none.
 //!
-//! Follows `pkg/registry/core/service` (patchAllocatedValues, dropTypeDependentFields, normalizeClusterIPs): a
-//! client that sends the manifest it once wrote does not lose what the server added.
+//! Follows `pkg/registry/core/service` (patchAllocatedValues, dropTypeDependentFields, normalizeClusterIPs): a client
+//! that sends its original manifest again does not lose the allocated values.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 
 use super::{ServiceType, is_checked_by_balancer, is_external, service_type, wants_node_ports};
 
-/// Fills `new` with what the server gave `old`, and drops what the new type does not have.
+/// Copies the allocated values from `old` to `new`, and drops the fields that the new type does not have.
 pub(super) fn carry_over(new: &mut ServiceSpec, old: &ServiceSpec) {
     agree_on_addresses(new, Some(old));
     let had_ip = service_type(old) != ServiceType::ExternalName;
@@ -48,7 +48,7 @@ pub(super) fn carry_over(new: &mut ServiceSpec, old: &ServiceSpec) {
     }
 }
 
-/// `clusterIP` and the first of `clusterIPs` say the same: a client that sets one means both.
+/// Keeps `clusterIP` and the first of `clusterIPs` equal: setting one sets both.
 pub(super) fn agree_on_addresses(new: &mut ServiceSpec, old: Option<&ServiceSpec>) {
     let first = new.cluster_ips.as_ref().and_then(|ips| ips.first()).cloned();
     match (is_empty(new.cluster_ip.as_ref()), first) {
@@ -113,7 +113,7 @@ fn keep_node_ports(new: &mut ServiceSpec, old: &ServiceSpec) {
     }
 }
 
-/// Only when the client brings no new one: a node port that was set on purpose is an error to report.
+/// Drops the node ports only if the client added none: an explicitly set one must be reported as an error.
 fn drop_node_ports(new: &mut ServiceSpec, old: &ServiceSpec) {
     let numbers = |spec: &ServiceSpec| -> BTreeSet<i32> {
         spec.ports.iter().flatten().filter_map(|port| port.node_port).collect()

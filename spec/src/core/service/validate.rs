@@ -1,4 +1,4 @@
-//! What a Service must look like.
+//! Validation of Services.
 
 use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -11,7 +11,7 @@ use crate::{meta, validation};
 const SPEC: Path<'_> = Path::new("spec");
 const TRAFFIC_POLICIES: &[&str] = &["Cluster", "Local"];
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
-/// A client stays with a pod for a day at most.
+/// The session affinity timeout is at most one day.
 const CLIENT_AFFINITY_MAX_SECONDS: i32 = 86_400;
 
 pub(super) fn spec(spec: &ServiceSpec, errors: &mut FieldErrors) {
@@ -129,7 +129,7 @@ fn addresses(spec: &ServiceSpec, errors: &mut FieldErrors) {
     for (index, ip) in ips.iter().enumerate().filter(|(_, ip)| *ip != HEADLESS) {
         validation::ip_address(&path.index(index), ip, errors);
     }
-    // Only the first is claimed; and a second would have to be of another family, which the cluster has not.
+    // Only the first is allocated. A second would need another IP family, and the cluster is single-stack.
     if ips.len() > 1 {
         errors.invalid(&path, Shown::json(ips), "may specify no more than one IP for each IP family");
     }
@@ -149,7 +149,7 @@ fn addresses(spec: &ServiceSpec, errors: &mut FieldErrors) {
     let policies: &[&str] = &["PreferDualStack", "RequireDualStack", "SingleStack"];
     let policy = spec.ip_family_policy.as_ref();
     validation::optional_word(&SPEC.child("ipFamilyPolicy"), policy, policies, errors);
-    // One that has neither an address nor pods can be of any family.
+    // A Service with neither a cluster IP nor pods can have any IP family.
     if service_type(spec) == ServiceType::ExternalName || is_headless(spec) && spec.selector.is_none() {
         return;
     }
@@ -228,7 +228,7 @@ fn load_balancer(spec: &ServiceSpec, errors: &mut FieldErrors) {
     }
 }
 
-/// An address once given stays, as long as the type has one.
+/// An allocated cluster IP is immutable as long as the type has one.
 pub(super) fn step(new: &ServiceSpec, old: &ServiceSpec, errors: &mut FieldErrors) {
     let stays_balanced = [new, old].iter().all(|spec| service_type(spec) == ServiceType::LoadBalancer);
     if stays_balanced && new.load_balancer_class != old.load_balancer_class {

@@ -1,4 +1,4 @@
-//! Messages of the wire whose JSON is not an object: amounts, ports, times, and JSON carried as bytes.
+//! Protobuf messages whose JSON is not an object: quantities, ports, times, and JSON embedded as bytes.
 
 use jiff::Timestamp;
 use jiff::fmt::strtime;
@@ -7,7 +7,7 @@ use super::wire::Reader;
 use crate::decode::DecodeError;
 use crate::schema::Type;
 
-/// `{1: string}`; an unset amount is zero.
+/// `{1: string}`; an unset quantity is zero.
 pub(super) fn quantity(bytes: &[u8]) -> Result<String, DecodeError> {
     let mut text = String::new();
     let mut reader = Reader::new(bytes);
@@ -38,7 +38,7 @@ pub(super) fn int_or_string(bytes: &[u8]) -> Result<Result<i32, String>, DecodeE
     }
 }
 
-/// `{1: seconds, 2: nanoseconds}`; a message without fields is the zero time, which is none.
+/// `{1: seconds, 2: nanoseconds}`. An empty message is the zero time, which yields `None`.
 pub(super) fn time(bytes: &[u8], kind: &Type) -> Result<Option<String>, DecodeError> {
     if bytes.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Bodies made by the k8s-pb crate's types, whose JSON must be what k8s-openapi's types write for the same object.
+//! Decodes bodies encoded by the k8s-pb crate, and compares the JSON with k8s-openapi's for the same object.
 
 use k8s_pb::api::{apps::v1 as apps, core::v1 as core, policy::v1 as policy};
 use k8s_pb::apiextensions_apiserver::pkg::apis::apiextensions::v1 as apiextensions;
@@ -33,7 +33,7 @@ fn decode(api_version: &str, kind: &str, object: &impl prost::Message) -> Json {
     serde_json::from_slice(&decoded.json).unwrap()
 }
 
-/// What k8s-openapi makes of some JSON: reads it and writes it again.
+/// Round-trips JSON through k8s-openapi.
 fn through<T: serde::de::DeserializeOwned + serde::Serialize>(json: &Json) -> Json {
     serde_json::to_value(serde_json::from_value::<T>(json.clone()).unwrap()).unwrap()
 }
@@ -54,7 +54,7 @@ fn named_port(name: &str) -> intstr::IntOrString {
     intstr::IntOrString { r#type: Some(1), int_val: Some(0), str_val: text(name) }
 }
 
-/// As a Go client writes it: plain fields are there even when zero.
+/// As a Go client writes it: plain fields are present even when zero.
 fn container() -> core::Container {
     core::Container {
         name: text("main"),

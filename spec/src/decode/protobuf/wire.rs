@@ -1,9 +1,9 @@
-//! The wire format: tags and values one after the other. Reads what is there and allocates nothing.
+//! The protobuf wire format: a sequence of tags and values. The reader does not allocate.
 
 use crate::decode::DecodeError;
 use crate::schema::Type;
 
-/// A value as the wire has it.
+/// A raw wire value.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Value<'b> {
     Varint(u64),

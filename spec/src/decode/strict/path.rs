@@ -1,16 +1,16 @@
-//! Where in a body a value stands, kept on the stack while reading and written out only when something is reported.
+//! The path of a value in a body. It is kept on the stack while reading, and formatted only for a report.
 
-/// The way from the root of the body to a value.
+/// The path from the root of the body to a value.
 pub(super) enum Path<'p> {
     Root,
-    /// In the object there, under this name.
+    /// A member of the object at the parent path.
     Key(&'p Path<'p>, &'p str),
-    /// In the list there, at this position.
+    /// An item of the list at the parent path.
     Index(&'p Path<'p>, usize),
 }
 
 impl Path<'_> {
-    /// The path of a field of the object here: `spec.containers[0].name`.
+    /// Formats the path of the field `name` below this one: `spec.containers[0].name`.
     pub(super) fn with(&self, name: &str) -> String {
         let mut text = String::new();
         Path::Key(self, name).write(&mut text, true);

@@ -1,4 +1,4 @@
-//! Values that are not objects of the schema: whether they have the type of their field, and the error if not.
+//! Type checks of scalar values, and their error messages.
 
 use std::ops::Range;
 use std::str::FromStr;
@@ -12,13 +12,13 @@ pub(super) enum Mismatch<'j> {
     Type(Start),
     /// A number that the field cannot hold.
     Number(&'j str),
-    /// Not an amount; upstream's own sentence.
+    /// An invalid quantity, with upstream's message.
     Quantity(&'static str),
-    /// Not base64 from this byte on.
+    /// Invalid base64 at this byte offset.
     Base64(usize),
 }
 
-/// Reads a value that begins as `start` says and checks it against a scalar type. `null` fits every type.
+/// Reads a value of JSON type `start` and checks it against a scalar type. `null` matches every type.
 pub(super) fn check<'j>(
     cursor: &mut Cursor<'j>,
     kind: &Type,
@@ -56,12 +56,12 @@ pub(super) fn check<'j>(
     }
 }
 
-/// Whether the type will take it: a negative zero is a floating point number to those who read it after this.
+/// Whether the number parses as `T`. Negative zero does not, because the typed decoder reads it as a float.
 fn is_integer<T: FromStr>(number: &str) -> bool {
     number != "-0" && number.parse::<T>().is_ok()
 }
 
-/// A signed number and a known suffix, perhaps between spaces, each in upstream's words if wrong.
+/// Checks for a signed number and a known suffix, with optional surrounding spaces. Errors use upstream's messages.
 fn check_quantity(text: &str) -> Result<(), Mismatch<'static>> {
     const FORM: &str =
         "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
@@ -86,7 +86,7 @@ fn check_quantity(text: &str) -> Result<(), Mismatch<'static>> {
     if known || power { Ok(()) } else { Err(Mismatch::Quantity("unable to parse quantity's suffix")) }
 }
 
-/// Checks padded standard base64. Line breaks may stand anywhere. The byte that is blamed is the one that Go blames.
+/// Checks padded standard base64, with line breaks allowed anywhere. Reports the same byte offset as Go.
 pub(super) fn check_base64(text: &[u8]) -> Result<(), Mismatch<'static>> {
     let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     let is_break = |byte: u8| matches!(byte, b'\r' | b'\n');
@@ -130,8 +130,8 @@ pub(super) fn without_breaks(text: &str, places: &[Range<usize>]) -> Option<Vec<
 }
 
 impl Mismatch<'_> {
-    /// In the words of Go's `encoding/json`: `json: cannot unmarshal string into Go struct field
-    /// DeploymentSpec.spec.replicas of type int32`. `path` is from the root, without positions in lists.
+    /// The message of Go's `encoding/json`: `json: cannot unmarshal string into Go struct field
+    /// DeploymentSpec.spec.replicas of type int32`. `path` is from the root, without list indices.
     pub(super) fn describe(&self, message: MessageRef<'_>, field: &Field, kind: &Type, path: &str) -> String {
         let value = match self {
             Mismatch::Type(start) => start.word().to_owned(),
@@ -140,7 +140,7 @@ impl Mismatch<'_> {
             Mismatch::Base64(byte) => return format!("illegal base64 data at input byte {byte}"),
         };
         let go = go_type(message, kind);
-        // Upstream's own decoders of these types see the value only, not where it stands.
+        // Upstream's custom decoders for these types see only the value, not its path.
         if matches!(kind, Type::IntOrString | Type::Time | Type::MicroTime | Type::Duration) {
             return format!("json: cannot unmarshal {value} into Go value of type {go}");
         }
@@ -155,7 +155,7 @@ fn short_name(name: &str) -> &str {
     name.rsplit_once('.').map_or(name, |(_, short)| short)
 }
 
-/// The Go type of a value, near enough: named string types are not known here.
+/// The approximate Go type of a value: named string types are not known here.
 fn go_type(message: MessageRef<'_>, kind: &Type) -> String {
     let word = match kind {
         Type::String | Type::Time | Type::MicroTime | Type::Duration => "string",

@@ -1,4 +1,4 @@
-//! Tables of bodies and what strict validation says of them.
+//! Table tests of strict validation.
 
 use proptest::prelude::*;
 
@@ -239,7 +239,7 @@ proptest! {
         json[at] = byte;
         if strict_check(&json, message("", "v1", "Pod").unwrap()).is_ok() {
             let typed = serde_json::from_slice::<k8s_openapi::api::core::v1::Pod>(&json);
-            // These two say what kind it is, which the type fixes.
+            // `apiVersion` and `kind` must match the type.
             let other_kind = typed.as_ref().is_err_and(|error| error.to_string().contains("invalid value"));
             prop_assert!(typed.is_ok() || other_kind, "{} {:?}", String::from_utf8_lossy(&json), typed);
         }

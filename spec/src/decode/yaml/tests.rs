@@ -1,4 +1,4 @@
-//! Tables of YAML documents and the JSON they stand for.
+//! Table tests of YAML to JSON conversion.
 
 use proptest::prelude::*;
 

@@ -28,7 +28,7 @@ pub(super) fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(
     Ok(())
 }
 
-/// Takes the `prefix/field` directives out of the patch: the fields' names and what the directives say.
+/// Removes the `prefix/field` directives from the patch, and returns the field names with the directives' values.
 pub(super) fn take_prefixed(
     patch: &mut Object,
     prefix: &'static str,
@@ -46,7 +46,7 @@ pub(super) fn take_prefixed(
     Ok(taken)
 }
 
-/// A value that the object had not, without directives and nulls; `None` if it asks for its own deletion.
+/// Strips directives and nulls from a newly added value; `None` if it has a delete directive.
 pub(super) fn clean(value: Value) -> Option<Value> {
     match value {
         Value::Object(fields) => {
@@ -62,7 +62,7 @@ pub(super) fn clean(value: Value) -> Option<Value> {
             Some(Value::Object(kept.filter_map(|(name, value)| Some((name, clean(value)?))).collect()))
         }
         Value::Array(items) => {
-            // An item with `$patch` speaks of the list, and is no item of it.
+            // An item with `$patch` is a directive for the list, not an item.
             let items = items.into_iter().filter(|item| item.get(PATCH).is_none());
             Some(Value::Array(items.filter_map(clean).collect()))
         }
@@ -70,7 +70,7 @@ pub(super) fn clean(value: Value) -> Option<Value> {
     }
 }
 
-/// A `$patch` that is none of those that may stand there.
+/// The error for a `$patch` value that is not allowed here.
 pub(super) fn unknown(directive: &Value, patch: &Object) -> PatchError {
     let directive = directive.as_str().map_or_else(|| directive.to_string(), str::to_owned);
     let patch = Value::Object(patch.clone());

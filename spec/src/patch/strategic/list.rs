@@ -61,7 +61,7 @@ fn no_key(item: &Object, key: &str) -> PatchError {
     PatchError::Malformed(format!("map: {item} does not contain declared merge key: {key}"))
 }
 
-/// `$patch: delete` in an item deletes the item of its key; `$patch: replace` in any item replaces the list.
+/// `$patch: delete` in an item deletes the item with that key; `$patch: replace` in any item replaces the list.
 fn apply_item_directives(
     mut original: Vec<Object>,
     patch: Vec<Object>,
@@ -89,7 +89,7 @@ fn apply_item_directives(
     Ok((original, kept))
 }
 
-/// Merges each item of the patch into the item of its key, or adds it.
+/// Merges each item of the patch into the item with the same key, or adds it.
 fn merge_by_key(
     original: Vec<Object>,
     patch: Vec<Object>,

@@ -1,5 +1,5 @@
-//! The order of merged lists: the patch's items in the patch's order, the others in the object's order, and the two
-//! woven together so that items which both know stay in the order the object had.
+//! The order of merged lists: the patch's items in the patch's order and the others in the object's order, interleaved
+//! according to their positions in the object.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{Object, SET_ORDER, Shape, directives, list};
 use crate::patch::PatchError;
 
-/// Orders a merged list. `order` and `before` are the keys of the patch's list and of the object's list before.
+/// Orders a merged list. `order` has the keys of the patch's list, and `before` those of the original list.
 pub(super) fn arrange<T>(
     merged: Vec<T>,
     order: &[String],
@@ -16,7 +16,7 @@ pub(super) fn arrange<T>(
     key: impl Fn(&T) -> String,
 ) -> Result<Vec<T>, PatchError> {
     let ranks = |keys: &[String]| -> HashMap<String, usize> {
-        // The first of equal keys counts.
+        // Of duplicate keys, the first wins.
         keys.iter().enumerate().rev().map(|(rank, key)| (key.clone(), rank)).collect()
     };
     let (order, before) = (ranks(order), ranks(before));
@@ -79,7 +79,7 @@ fn array(value: Value) -> Result<Vec<Value>, PatchError> {
     }
 }
 
-/// What tells an item from others: its merge key, or itself.
+/// The identity of an item: its merge key, or its own value.
 fn item_key(item: &Value, key: Option<&str>) -> Option<String> {
     match key {
         Some(key) => item.get(key).map(Value::to_string),
@@ -97,7 +97,7 @@ fn item_keys(items: &[Value], key: Option<&str>) -> Result<Vec<String>, PatchErr
     items.iter().map(known).collect()
 }
 
-/// The patch's items, but for those it deletes, must be in the directive's list, in the same order.
+/// The patch's items, except those that it deletes, must be in the directive's list, in the same order.
 fn check_order(patched: &[Value], order: &[String], key: Option<&str>) -> Result<(), PatchError> {
     let stays = |item: &&Value| item.get(super::PATCH).is_none_or(|directive| directive != "delete");
     let mut order_left = order.iter();

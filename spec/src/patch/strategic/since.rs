@@ -1,6 +1,7 @@
-//! The patch of client-side apply: all that a manifest says, and the removal of what it said before and says no more.
+//! Builds the patch of client-side apply: the whole manifest, plus the removal of fields that only the previous
+//! manifest had.
 //!
-//! What neither manifest names is left to those who wrote it (Kubernetes, "Declarative Management of Kubernetes Objects
+//! Fields that neither manifest names are left unchanged (Kubernetes, "Declarative Management of Kubernetes Objects
 //! Using Configuration Files": how apply calculates differences and merges changes).
 
 use std::collections::{HashMap, HashSet};
@@ -11,15 +12,15 @@ use super::directives::{DELETE_FROM_LIST, PATCH, RETAIN_KEYS};
 use super::{Object, Shape};
 use crate::schema::MessageRef;
 
-/// The patch that applies `manifest` to an object to which `previous` was applied last; `Null` if nothing was. With the
-/// `schema` of the object's type it is a strategic merge patch, without one a merge patch.
+/// The patch that applies `manifest` to an object. `previous` is the last applied manifest, or `Null` if there is none.
+/// With the `schema` of the object's type it is a strategic merge patch, without one a merge patch.
 pub fn since(schema: Option<MessageRef<'_>>, previous: &Value, mut manifest: Value) -> Value {
     add_removals(previous, &mut manifest, schema.map_or(Shape::Any, Shape::Message), false);
     manifest
 }
 
-/// `is_union` says that the object's fields exclude each other, as the sources of a volume do: when it changes, what was
-/// filled in for the former choice has to go too.
+/// `is_union` means that the object's fields are mutually exclusive, like a volume's sources. When it changes, the
+/// defaults of the previous choice must be removed too.
 fn add_removals(previous: &Value, patch: &mut Value, shape: Shape<'_>, is_union: bool) {
     let is_changed_union = is_union && previous != patch;
     let Value::Object(patch) = patch else { return };
@@ -61,7 +62,7 @@ fn add_item_removals(
     are_unions: bool,
 ) {
     let mut gone: HashMap<&Value, &Value> = before.iter().map(|item| (&item[key], item)).collect();
-    // Port 53 of TCP and of UDP have the same key, and would be merged into one.
+    // TCP and UDP port 53 have the same merge key, and would be merged into one.
     let keys: HashSet<&Value> = items.iter().map(|item| &item[key]).collect();
     if gone.len() < before.len() || keys.len() < items.len() {
         items.push(json!({ PATCH: "replace" }));
@@ -131,7 +132,7 @@ mod tests {
         assert_eq!(patch, json!({ "spec": { "a": [1], "b": null }, "data": null }));
     }
 
-    /// A list in which a key may be twice. Such items stand together, since every strategic merge puts them so.
+    /// A list that may have duplicate keys. Such items are adjacent, as every strategic merge leaves them.
     fn list(item: impl Strategy<Value = Value>, key: &'static str) -> impl Strategy<Value = Vec<Value>> {
         prop::collection::vec(item, 1..4).prop_map(move |mut items| {
             let keys: Vec<Value> = items.iter().map(|item| item[key].clone()).collect();
@@ -140,7 +141,7 @@ mod tests {
         })
     }
 
-    /// Manifests with few names, so that two of them share some.
+    /// Manifests drawn from few names, so that two of them overlap.
     fn manifests() -> impl Strategy<Value = Value> {
         let port = (1..4, any::<bool>()).prop_map(|(port, udp)| match udp {
             true => json!({ "containerPort": port, "protocol": "UDP" }),

@@ -1,11 +1,11 @@
-//! An object of every kind, for what must hold of all of them.
+//! A sample object of every kind, for the invariant tests.
 
 use serde_json::Value;
 
 use crate::registry;
 use crate::resource::Kind;
 
-/// One manifest of each kind, with as many fields as its defaults and rules look at.
+/// One manifest of each kind, with the fields that its defaults and validation use.
 const MANIFESTS: &[(&str, &str)] = &[
     ("v1/ConfigMap", "{metadata: {name: a}, data: {a: b}, binaryData: {c: AA==}, immutable: true}"),
     ("v1/Endpoints", "{metadata: {name: a}, subsets: [{addresses: [{ip: 127.42.0.2}], ports: [{port: 80}]}]}"),

@@ -1,4 +1,4 @@
-//! Objects with one thing wrong, of many kinds, from `refusals.txt`.
+//! Objects of many kinds with one error each, from `refusals.txt`.
 
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Authorizer, Input};
 
-/// Stands for every method. Its operands are the method's name, its target and its arguments.
+/// The function that replaces every method call. Its operands are the method's name, its target and its arguments.
 pub(super) const FUNCTION: &str = "@authorize";
 
 /// The cost of a decision, which allows 100 in one budget.

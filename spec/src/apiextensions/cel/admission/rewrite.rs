@@ -1,4 +1,4 @@
-//! Compiles an admission expression: rewrites what the evaluator does not know into what it does, and resolves names.
+//! Compiles an admission expression: rewrites constructs that the evaluator does not support, and resolves names.
 //!
 //! `variables.x` becomes an identifier, `Object{…}` and `JSONPatch{…}` become maps, `jsonpatch.escapeKey` becomes two
 //! replacements, and the methods of `authorizer` become calls of one function.

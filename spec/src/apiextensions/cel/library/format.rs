@@ -1,4 +1,4 @@
-//! Named formats of texts: `format.dns1123Label().validate(text)`.
+//! Named string formats: `format.dns1123Label().validate(text)`.
 
 use cel::common::types::{CelList, CelOptional, CelString};
 use cel::common::value::Val;
@@ -8,7 +8,7 @@ use super::value::{Own, content};
 use crate::apiextensions::structural::format::matches;
 use crate::meta;
 
-/// A format: its name, and what is wrong with a text.
+/// A format's name and its validation function.
 #[derive(Clone, Copy, Debug)]
 struct Format {
     name: &'static str,
@@ -25,7 +25,7 @@ content!(Format, "kubernetes.NamedFormat");
 
 type Named = Own<Format>;
 
-/// Declares each format under its name, and `named`, which finds one of them.
+/// Declares one function per format, and `named`, which looks a format up by name.
 macro_rules! formats {
     ($($function:ident $name:literal $faults:expr;)*) => {
         const FORMATS: &[Format] = &[$(Format { name: $name, faults: $faults }),*];
@@ -57,7 +57,7 @@ formats! {
     datetime "datetime" |text| unlike("datetime", text);
 }
 
-/// A beginning of a name may end with a dash; the name may not.
+/// Makes a name prefix valid as a name: a prefix may end with a dash, but a name may not.
 fn completed(prefix: &str) -> String {
     match prefix.strip_suffix('-') {
         Some(start) => format!("{start}a"),
@@ -80,7 +80,7 @@ fn named(name: &CelString<'_>) -> CelOptional<'static> {
     found.map_or_else(CelOptional::none, |format| CelOptional::of(Box::new(Own(*format))))
 }
 
-/// Nothing when the text is of the format, else what is wrong with it.
+/// An empty optional if the string is valid, else the validation errors.
 fn validate(this: &Named, text: &CelString<'_>) -> CelOptional<'static> {
     let boxed = |fault: String| -> Box<dyn Val> { Box::new(CelString::from(fault)) };
     let faults: Vec<Box<dyn Val>> = (this.0.faults)(text.inner()).into_iter().map(boxed).collect();

@@ -1,4 +1,4 @@
-//! Functions of lists: Kubernetes' own, sets after cel-go's `ext.Sets`, and what loops with two variables need.
+//! List functions: Kubernetes' own, the set functions of cel-go's `ext.Sets`, and helpers for two-variable loops.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -30,7 +30,7 @@ pub(super) fn add(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_overload("sets.intersects", "list_sets_intersects_list", two(), sets_intersects)
 }
 
-/// The items of the argument at a position, which the overload says is a list.
+/// The items of the argument at `position`, which the overload guarantees is a list.
 fn items<'a, 'v>(args: &'a [CowVal<'_, 'v>], position: usize) -> Vec<&'a (dyn Val + 'v)> {
     let mut items = Vec::new();
     let list: Option<&(dyn Iterable + 'v)> = args.get(position).and_then(|list| list.as_iterable());
@@ -65,7 +65,7 @@ fn sum<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
         sum = Some(match sum {
             None => item.clone_as_boxed(),
             Some(sum) => {
-                // Not texts and lists, which would be copied once for each item.
+                // Excludes strings and lists, which would be copied once per item.
                 let adder = sum.as_adder().filter(|_| sum.as_sizer().is_none());
                 let none = || ExecutionError::function_error("sum", "the items cannot be added");
                 adder.ok_or_else(none)?.add(item)?.into_owned()
@@ -142,7 +142,7 @@ fn present<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     Ok(CowVal::owned(CelList::from(contents.map(Val::clone_as_boxed).collect::<Vec<_>>())))
 }
 
-/// Each key of a map or index of a list, in a list with what is there.
+/// The `[key, value]` pairs of a map, or the `[index, item]` pairs of a list.
 fn entries<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     let pair = |key: &(dyn Val + 'v), value: &(dyn Val + 'v)| -> Box<dyn Val + 'v> {
         Box::new(CelList::from(vec![key.clone_as_boxed(), value.clone_as_boxed()]))
@@ -157,7 +157,7 @@ fn entries<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     Ok(CowVal::owned(CelList::from(pairs)))
 }
 
-/// One map of a list of maps.
+/// Merges a list of maps into one.
 fn merged<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     let refusal = |why| ExecutionError::function_error("transformMapEntry", why);
     let mut all = HashMap::new();

@@ -1,4 +1,4 @@
-//! Addresses and ranges of addresses. Both are strict: no zone, and no IPv4 address in the clothes of an IPv6 one.
+//! IP addresses and CIDR ranges. Parsing is strict: no zones, and no IPv4-mapped IPv6 addresses.
 
 use std::net::IpAddr;
 
@@ -99,7 +99,7 @@ fn is_link_local_unicast(this: &Ip) -> CelBool {
     link_local_unicast(this.0).into()
 }
 
-/// As Go has it: also private addresses are global.
+/// As in Go, private addresses count as global unicast.
 fn is_global_unicast(this: &Ip) -> CelBool {
     let address = this.0;
     let is_broadcast = matches!(address, IpAddr::V4(own) if own.is_broadcast());

@@ -1,4 +1,4 @@
-//! Amounts, such as `100m` and `2Gi`: compared, added and subtracted.
+//! Quantities, such as `100m` and `2Gi`: comparison, addition and subtraction.
 
 use std::cmp::Ordering;
 
@@ -41,7 +41,7 @@ fn sign(this: &Quantity) -> CelInt {
     order(this.0.cmp(&Amount::ZERO))
 }
 
-/// A whole number of units that an integer can be.
+/// The quantity as an `i64`, if it is a whole number that fits.
 fn whole(this: &Quantity) -> Option<i64> {
     let value = this.0.value();
     (Amount::units(value) == this.0).then_some(value)

@@ -29,7 +29,7 @@ fn parse(text: &str) -> Option<Version> {
     Version::parse(text).ok()
 }
 
-/// Also `v1.2`, and `01.2.3`: what is missing is zero.
+/// Lenient parsing: also accepts `v1.2` and `01.2.3`. Missing components are zero.
 fn parse_near(text: &str) -> Option<Version> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let (numbers, rest) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));

@@ -64,7 +64,7 @@ fn get_escaped_path(this: &Url) -> CelString<'static> {
     this.0.path().to_owned().into()
 }
 
-/// The values of each name, in their order.
+/// The values of each query parameter, in order.
 fn get_query(this: &Url) -> CelMap<'static> {
     let mut values: HashMap<String, Vec<Box<dyn Val>>> = HashMap::new();
     for pair in this.0.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {

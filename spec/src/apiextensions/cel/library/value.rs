@@ -1,4 +1,4 @@
-//! Values of types that the language itself does not have.
+//! Values of the custom types that libraries add to CEL.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -7,7 +7,7 @@ use cel::ExecutionError;
 use cel::common::types::{CelString, Type};
 use cel::common::value::{StaticVal, Val};
 
-/// What such a value is made of.
+/// The Rust representation of a custom type.
 pub(in super::super) trait Content:
     Debug + Clone + PartialEq + Send + Sync + 'static
 {
@@ -15,7 +15,7 @@ pub(in super::super) trait Content:
     fn cel_type() -> &'static Type;
 }
 
-/// A value: equal to values of the same type and content.
+/// A custom value. It equals values of the same type and content.
 #[derive(Clone, Debug, PartialEq)]
 pub(in super::super) struct Own<T>(pub(in super::super) T);
 
@@ -43,7 +43,7 @@ impl<T: Content> Val for Own<T> {
 
 impl<T: Content> StaticVal for Own<T> {}
 
-/// Declares the type of a content.
+/// Implements [`Content`] for a type.
 macro_rules! content {
     ($content:ty, $name:literal) => {
         impl $crate::apiextensions::cel::library::value::Content for $content {
@@ -56,7 +56,7 @@ macro_rules! content {
 }
 pub(in super::super) use content;
 
-/// The value that a text stands for, or an error that names the function and the text.
+/// Parses a string into a custom value. The error names the function and the string.
 pub(super) fn read<T>(
     function: &str,
     text: &CelString<'_>,

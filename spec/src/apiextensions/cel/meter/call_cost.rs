@@ -1,4 +1,4 @@
-//! What it takes to do something with a value, in steps. To find a price takes no more steps than the price.
+//! The cost of operations on values, in steps. Computing a cost never takes more steps than the cost itself.
 
 use cel::common::types::{CelBytes, CelList, CelMap, CelOptional, CelString, Kind};
 use cel::common::value::{CowVal, Val};
@@ -6,47 +6,47 @@ use cel::common::value::{CowVal, Val};
 use super::super::shared::Shared;
 use super::{number, text};
 
-/// So many bytes of a text are read or copied in a step.
+/// Bytes of a string that are read or copied per step.
 const BYTES_A_STEP: u64 = 8;
-/// Making an item of a list or map: they take more memory than time.
+/// Cost of creating a list or map item, which is dominated by memory rather than time.
 pub(super) const ITEM: u64 = 4;
-/// Finding the place of an item among the others.
+/// Cost per item of sorting.
 pub(in super::super) const SORTING: u64 = 8;
-/// What one value can become in `format`: a double has up to 400 digits.
+/// Maximum cost of one value in `format`: a double has up to 400 digits.
 const FORMATTED: u64 = 400 / BYTES_A_STEP;
 
-/// Reading or copying a text.
+/// Cost of reading or copying a string.
 pub(super) fn of_bytes(length: usize) -> u64 {
     1 + length as u64 / BYTES_A_STEP
 }
 
-/// Reading all that is in it.
+/// Cost of reading the whole value.
 pub(in super::super) fn reading(value: &dyn Val) -> u64 {
     value.downcast_ref::<Shared>().map_or_else(|| whole(value, &reading), Shared::weight)
 }
 
-/// Copying it.
+/// Cost of copying the value.
 pub(super) fn copying(value: &dyn Val) -> u64 {
     value.downcast_ref::<Shared>().map_or_else(|| whole(value, &|part| ITEM + copying(part)), |_| 1)
 }
 
-/// Asking for its size or an item. Characters are counted, and what is in an optional value has been copied there.
+/// Cost of a size or index operation. A string's characters are counted, and an optional's content is a copy.
 pub(super) fn glancing(value: &dyn Val) -> u64 {
     if matches!(value.get_type().kind(), Kind::List | Kind::Map) { 0 } else { copying(value) }
 }
 
-/// Looking for an item or key.
+/// Cost of searching for an item or key.
 pub(super) fn searching(value: &dyn Val) -> u64 {
     if value.get_type().kind() == Kind::Map { 0 } else { reading(value) }
 }
 
-/// All turns of a loop over it.
+/// Cost of all iterations of a loop over `range`.
 pub(super) fn looping(range: &dyn Val, turn: u64) -> u64 {
     let Some(mut items) = range.as_iterable().map(|range| range.iter()) else { return copying(range) };
     std::iter::from_fn(|| items.next()).map(|item| turn + copying(item)).sum()
 }
 
-/// The price of a value from those of its parts.
+/// The cost of a value, summed from the costs of its parts.
 fn whole(value: &dyn Val, of_part: &dyn Fn(&dyn Val) -> u64) -> u64 {
     if let Some(text) = value.downcast_ref::<CelString>() {
         of_bytes(text.len())
@@ -59,17 +59,17 @@ fn whole(value: &dyn Val, of_part: &dyn Fn(&dyn Val) -> u64) -> u64 {
     } else if let Some(optional) = value.downcast_ref::<CelOptional>() {
         1 + optional.inner().map_or(0, of_part)
     } else if value.get_type().kind() == Kind::Unspecified {
-        // Of a library: URLs and versions keep the text that they were read from.
+        // A library type: URLs and versions store the string that they were parsed from.
         of_bytes(format!("{value:?}").len())
     } else {
         1
     }
 }
 
-/// The operands of a dear function.
+/// The operands of an expensive function.
 struct Operands<'a, 'b, 'v>(&'a [CowVal<'b, 'v>]);
 
-/// Functions that can take more than the reading of their operands, each with two numbers whose product they take.
+/// Functions that can cost more than reading their operands, each with the two factors of its cost.
 type Dear = (&'static [&'static str], fn(&Operands<'_, '_, '_>) -> [u64; 2]);
 
 const DEAR: [Dear; 9] = [
@@ -86,12 +86,12 @@ const DEAR: [Dear; 9] = [
     (&["lists.range"], |own| [number(own.0, 0).unwrap_or(0), ITEM]),
 ];
 
-/// Whether a function is among them.
+/// Whether a function can cost more than reading its operands.
 pub(super) fn is_dear(function: &str) -> bool {
     DEAR.iter().any(|(names, _)| names.contains(&function))
 }
 
-/// What a call of one takes.
+/// The cost of a call to an expensive function.
 pub(super) fn of_dear(function: &str, operands: &[CowVal<'_, '_>]) -> u64 {
     let found = DEAR.iter().find(|(names, _)| names.contains(&function));
     let [times, each] = found.map_or([0, 0], |(_, price)| price(&Operands(operands)));
@@ -108,7 +108,7 @@ impl Operands<'_, '_, '_> {
         list.map_or(0, |list| list.len() as u64)
     }
 
-    /// How often the second is in the first.
+    /// The number of occurrences of the second operand in the first.
     fn found(&self) -> u64 {
         match (text(self.0, 0), text(self.0, 1)) {
             (Ok(whole), Ok(part)) => whole.matches(part).count() as u64,

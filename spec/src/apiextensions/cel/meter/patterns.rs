@@ -1,5 +1,5 @@
-//! `matches`, `find` and `findAll`. A pattern that is written out in a rule is compiled with the definition; one that
-//! comes from the object is compiled for each call, and paid for.
+//! `matches`, `find` and `findAll`. A literal pattern is compiled with the definition. A pattern that comes from the
+//! object is compiled on each call and charged to the budget.
 
 use std::sync::Arc;
 
@@ -15,17 +15,17 @@ use super::super::syntax::{self, inner_mut};
 use super::{Budget, call_cost, number, text};
 use crate::apiextensions::pattern::{Pattern, Patterns};
 
-/// Each takes a text and a pattern; `findAll` also how many it is to find at most.
+/// Each takes a string and a pattern; `findAll` also takes a maximum number of matches.
 pub(super) const FUNCTIONS: [&str; 3] = ["matches", "find", "findAll"];
 
-/// So many bytes of a compiled pattern are made in a step.
+/// Bytes of compiled pattern that are produced per step.
 const COMPILED_A_STEP: usize = 4;
-/// So many of them can make each byte of a text take a step longer.
+/// For every this many bytes of compiled pattern, each input byte can cost one more step.
 const MATCHED_A_STEP: usize = 4 << 10;
 
 content!(Arc<Pattern>, "pattern");
 
-/// Compiles the patterns that are written out, and puts variables in their places.
+/// Compiles the literal patterns and replaces them with variables.
 pub(super) fn extract(
     expression: &mut Expression,
     known: &mut Patterns,
@@ -65,7 +65,7 @@ pub(super) fn call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) 
         _ => {
             let mut all: Vec<Box<dyn Val>> = Vec::new();
             for (_, found) in (0..number(&call.args, 3).unwrap_or(u64::MAX)).zip(pattern.find_all(subject)) {
-                // Each search may have read on to the end of the text.
+                // Each search may have scanned to the end of the string.
                 budget.take(call_cost::ITEM + call_cost::of_bytes(subject.len() - found.start()))?;
                 all.push(Box::new(copy(found.as_str())));
             }
@@ -75,7 +75,7 @@ pub(super) fn call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) 
 }
 
 fn compile(budget: &Budget, function: &str, text: &str) -> Result<Pattern, ExecutionError> {
-    /// Less than those of a definition may take: this one is compiled for each object.
+    /// Lower than the limit for a definition's patterns, because this one is compiled for each object.
     const BYTES_MAX: usize = 1 << 20;
     let compiled = Pattern::compile(text, BYTES_MAX);
     let bytes = compiled.as_ref().map_or(BYTES_MAX, |pattern| pattern.bytes);

@@ -1,5 +1,5 @@
-//! Where the tolls stand in an expression: before everything that takes longer for larger values. What does not is paid
-//! for by the loop around it, for all its turns at once.
+//! Inserts cost checks into an expression, before every operation whose cost depends on the size of a value.
+//! Constant-cost operations are charged by the enclosing loop, for all its iterations at once.
 
 use cel::common::ast::{CallExpr, Expr, LiteralValue, operators};
 use cel::parser::Expression;
@@ -7,22 +7,22 @@ use cel::parser::Expression;
 use super::super::syntax::{self, ACCUMULATOR, inner, inner_mut};
 use super::{call_cost, patterns};
 
-/// All of the value is read.
+/// Charges for reading the whole value.
 pub(super) const READ: &str = "@read";
-/// It is copied.
+/// Charges for copying the value.
 pub(super) const COPY: &str = "@copy";
-/// It is asked for its size or for one of its items.
+/// Charges for a size or index operation.
 pub(super) const GLANCE: &str = "@glance";
-/// Something is looked for in it.
+/// Charges for a search in the value.
 pub(super) const SEARCH: &str = "@search";
-/// A loop goes over the second operand; each turn has as many steps as the first says.
+/// Charges for a loop over the second operand; the first is the number of steps per iteration.
 pub(super) const LOOP: &str = "@loop";
-/// Stands in for a function that can take more than the reading of its operands; its name comes before them.
+/// Wraps a function that can cost more than reading its operands. The function's name is the first operand.
 pub(super) const DEAR: &str = "@dear";
-/// The same for a function of patterns.
+/// The same for a regular expression function.
 pub(super) const PATTERN: &str = "@pattern";
 
-/// Puts the tolls in.
+/// Inserts the cost checks.
 pub(super) fn put(expression: &mut Expression) {
     inner_mut(expression).into_iter().for_each(put);
     match &mut expression.expr {
@@ -47,10 +47,10 @@ fn put_in_call(call: &mut CallExpr) {
     };
     let name = call.func_name.as_str();
     let [first, others] = match name {
-        // The evaluator has to know the steps of its own loops again, or it would copy the list in every turn.
+        // The evaluator must still recognize its own loop steps, or it would copy the list on every iteration.
         ADD if call.args.first().and_then(syntax::name) == Some(ACCUMULATOR) => return,
         CONDITIONAL | LOGICAL_AND | LOGICAL_OR | LOGICAL_NOT | NOT_STRICTLY_FALSE => {
-            // What should have been a truth may have been made for nothing.
+            // An operand that is not a bool may have been copied only to be discarded.
             return call
                 .args
                 .iter_mut()
@@ -75,7 +75,7 @@ fn put_in_call(call: &mut CallExpr) {
     call.func_name = stand_in.to_owned();
 }
 
-/// Whether it takes a part of a value, which may be a copy.
+/// Whether the expression selects a field or an item, which may copy it.
 fn is_pick(expression: &Expression) -> bool {
     match &expression.expr {
         Expr::Select(select) => !select.test,
@@ -87,13 +87,13 @@ fn is_pick(expression: &Expression) -> bool {
 }
 
 fn before(operand: &mut Expression, cost_check: &str) {
-    // Literals are among the steps, and what a loop has gathered was paid for item by item.
+    // Literals are part of the fixed cost, and a loop's accumulator was charged item by item.
     if !matches!(operand.expr, Expr::Literal(_)) && syntax::name(operand) != Some(ACCUMULATOR) {
         *operand = syntax::call(cost_check, vec![std::mem::take(operand)]);
     }
 }
 
-/// What it takes to go through all of an expression once.
+/// The fixed cost of one pass over an expression.
 pub(super) fn steps(expression: &Expression) -> u64 {
     let own = match &expression.expr {
         Expr::Literal(value) => call_cost::reading(&*value.to_val()),

@@ -1,4 +1,4 @@
-//! Rules of which it is known what Kubernetes makes of them.
+//! Rules whose outcome in Kubernetes is known.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 
@@ -32,7 +32,7 @@ const OBJECT: &str = "{metadata: {name: a}, spec: {'n': 1, f: 1, s: abc, t: ab, 
     ul: [1], up: [], um: {}, namespace: a, dyn: a, nul: null, free: {a: 1}, \
     emb: {apiVersion: v1, kind: K, metadata: {name: a}}}}";
 
-/// Each line of the table: the outcome, the cost or the reason of a refusal, and the rule.
+/// Each line of the table: the outcome, the cost or the reason for rejection, and the rule.
 fn cases() -> impl Iterator<Item = [&'static str; 3]> {
     let lines = include_str!("kubernetes.txt").lines().filter(|line| !line.starts_with("//"));
     lines.map(|line| line.splitn(3, " | ").map(str::trim).collect::<Vec<_>>().try_into().unwrap())

@@ -1,4 +1,4 @@
-//! Rules that cost too much: refused with their definition where the schema tells, else stopped on the object.
+//! Rules that cost too much: rejected with their definition if the schema shows it, else aborted during evaluation.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use serde_json::{Value, json};
@@ -18,14 +18,14 @@ fn refusal(spec: &str) -> String {
         .unwrap_or_default()
 }
 
-/// A definition as it may be stored without having been vetted.
+/// A definition as it could be stored without validation.
 fn unvalidated(spec: &str) -> CustomResourceDefinition {
     let mut stored: CustomResourceDefinition = serde_json::from_slice(&body(&definition(spec))).unwrap();
     stored.set_defaults();
     stored
 }
 
-/// What is said of an object with this `spec` under a rule that nobody has estimated.
+/// The message for an object with this `spec`, under a rule whose cost was not estimated.
 fn evaluated(rule: &str, spec: &Value) -> String {
     let rules = json!([{"rule": rule}]);
     let schema = format!("{{x-kubernetes-preserve-unknown-fields: true, x-kubernetes-validations: {rules}}}");

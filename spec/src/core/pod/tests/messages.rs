@@ -1,4 +1,4 @@
-//! What is said about broken and risky pods.
+//! Errors and warnings for invalid and risky pods.
 
 use expect_test::{Expect, expect};
 use k8s_openapi::api::core::v1::Pod;

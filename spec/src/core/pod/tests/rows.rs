@@ -1,4 +1,4 @@
-//! Pods as rows: above all, the words of the Status column.
+//! Table rows of pods, mainly the Status column.
 
 use expect_test::expect;
 use k8s_openapi::api::core::v1::Pod;
@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::table::Cell;
 use crate::testing::{check_row, create, now};
 
-/// The Ready, Status and Restarts cells of a pod of two containers and, in `init`, more.
+/// The Ready, Status and Restarts cells of a pod with two containers and the init containers in `init`.
 fn shown(init: &str, meta: &str, status: &str) -> String {
     let yaml = format!(
         "{{metadata: {{name: web}}, spec: {{initContainers: {init}, containers: [{{name: a, image: a}}, {{name: b, image: b}}]}}}}"
