@@ -72,7 +72,7 @@ fn datagrams(
 ) -> Vec<Arc<DatagramRoute>> {
     let route = |port: &PortFacts| {
         let (_, candidates) = candidates(port, service, slices, zone, |slice| &slice.datagrams);
-        let takers = |policy| -> UdpBackends {
+        let udp_backends = |policy| -> UdpBackends {
             let chosen = chosen(&candidates, policy);
             let nearest = chosen.iter().map(|(_, _, distance)| *distance).min();
             chosen
@@ -87,8 +87,8 @@ fn datagrams(
             port: port.port,
             node_port: port.node_port,
             affinity: service.affinity,
-            inside: takers(service.internal),
-            outside: takers(service.external),
+            inside: udp_backends(service.internal),
+            outside: udp_backends(service.external),
         })
     };
     match service.reach {

@@ -106,7 +106,7 @@ pub(crate) fn passes_bytes(route: &Route) -> bool {
         AppProtocol::Unsaid if endpoints.is_empty() => route.port.wake_timeout.is_some(),
         // HTTP if any pod is served in process, or soon may be.
         AppProtocol::Unsaid => endpoints.iter().all(|endpoint| {
-            endpoint.is_connected_to() && !endpoint.answers_in_process() && !endpoint.is_remote_handler()
+            endpoint.is_connected_to() && !endpoint.has_local_handler() && !endpoint.is_remote_handler()
         }),
     }
 }

@@ -76,7 +76,7 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
 
 /// Whether the client requests CONNECT or a protocol upgrade. An offer of HTTP/2 (`upgrade: h2c`), which some clients
 /// add to every first request, may be ignored and does not count.
-pub(crate) fn asks_to_leave_http<B>(request: &Request<B>) -> bool {
+pub(crate) fn requests_upgrade<B>(request: &Request<B>) -> bool {
     if request.method() == Method::CONNECT {
         return true;
     }
@@ -130,11 +130,12 @@ pub(crate) fn to_origin_form<B>(request: &mut Request<B>) {
 /// encoding. Many open a body and write nothing, and some servers refuse a chunked GET, so the first non-empty frame
 /// decides.
 pub(crate) async fn keep_body_of_get(request: &mut Request<Body>) {
-    let is_told = [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| request.headers().contains_key(name));
-    if request.method() != Method::GET || is_told || request.body().size_hint().exact().is_some() {
+    let has_framing =
+        [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| request.headers().contains_key(name));
+    if request.method() != Method::GET || has_framing || request.body().size_hint().exact().is_some() {
         return;
     }
-    let first = tokio::time::timeout(FIRST_FRAME, first_filled(request.body_mut())).await;
+    let first = tokio::time::timeout(FIRST_FRAME, first_non_empty(request.body_mut())).await;
     let Ok(first) = first else { return };
     let rest = std::mem::replace(request.body_mut(), empty_body());
     // A body that is aborted before its first byte counts as empty.
@@ -146,7 +147,7 @@ pub(crate) async fn keep_body_of_get(request: &mut Request<Body>) {
 }
 
 /// The first non-empty frame. wstd, for example, writes an empty body as a zero-length frame.
-async fn first_filled(body: &mut Body) -> Option<Frame<Bytes>> {
+async fn first_non_empty(body: &mut Body) -> Option<Frame<Bytes>> {
     loop {
         let frame = body.frame().await?.ok()?;
         let has_data = frame.data_ref().is_some_and(|data| !data.is_empty());
@@ -231,7 +232,7 @@ mod tests {
             if let Some(upgrade) = upgrade {
                 request = request.header("upgrade", upgrade);
             }
-            assert_eq!(asks_to_leave_http(&request.body(()).unwrap()), expected, "{method} {upgrade:?}");
+            assert_eq!(requests_upgrade(&request.body(()).unwrap()), expected, "{method} {upgrade:?}");
         }
     }
 

@@ -18,7 +18,7 @@ use crate::data_path::DataPath;
 /// Maximum concurrent connections; more wait in the accept queue.
 const CONNECTIONS: usize = 2048;
 /// The pause after an accept error.
-const REST: Duration = Duration::from_millis(50);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Steers the host's connections to pods. After it is dropped, only the ports that containers declare are reachable.
 pub(crate) struct HostAccess {
@@ -57,7 +57,7 @@ async fn accept(path: Arc<DataPath>, listener: Arc<TcpListener>, stop: Cancellat
     let room = Arc::new(Semaphore::new(CONNECTIONS));
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let Ok((near, peer)) = accepted else {
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
         let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };

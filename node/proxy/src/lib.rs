@@ -193,7 +193,7 @@ impl Proxy {
             path: Arc::clone(&path),
             outside: Arc::new(outside),
             server,
-            doors: Arc::new(Relays::egress()),
+            egress_relays: Arc::new(Relays::egress()),
             relays: Arc::new(Relays::cluster()),
         };
         let (synced, is_synced) = watch::channel(false);

@@ -33,7 +33,7 @@ pub(crate) const RETRY: Duration =
 const REPORT_AGAIN: Duration = Duration::from_secs(50 * 60);
 
 /// The pause after an accept error, such as running out of file descriptors.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Listeners opened between yields to other tasks, which takes a few hundred microseconds.
 const OPENED_AT_ONCE: usize = 64;
@@ -81,7 +81,7 @@ enum Listener {
     /// Dropping it closes the listener, and ends its connections gracefully.
     Open {
         _stop: tokio_util::sync::DropGuard,
-        _seat: ListenerPermit,
+        _permit: ListenerPermit,
     },
     Failed {
         kind: io::ErrorKind,
@@ -142,7 +142,7 @@ impl Listeners {
     async fn follow_pods(&mut self, changed: HashSet<SocketAddr>) {
         for (count, addr) in changed.into_iter().enumerate() {
             self.follow_pod(addr);
-            rest(count).await;
+            yield_periodically(count).await;
         }
     }
 
@@ -170,7 +170,7 @@ impl Listeners {
     async fn follow_services(&mut self) {
         for (count, addr) in self.path.take_changed().into_iter().enumerate() {
             self.follow_service(addr);
-            rest(count).await;
+            yield_periodically(count).await;
         }
     }
 
@@ -220,7 +220,7 @@ impl Listeners {
             if let Some(route) = routes.by_addr(addr) {
                 self.open_service(addr, route, &routes);
             }
-            rest(count).await;
+            yield_periodically(count).await;
         }
     }
 
@@ -234,14 +234,14 @@ impl Listeners {
     ) -> Listener {
         // Any other holder of a pod's address belongs to another cluster.
         let sharing = if matches!(target, Target::Pod(_)) { Sharing::Alone } else { self.sharing };
-        match ListenerPermit::take().and_then(|seat| Ok((seat, bind(addr, sharing)?))) {
-            Ok((seat, listener)) => {
+        match ListenerPermit::take().and_then(|fd_permit| Ok((fd_permit, bind(addr, sharing)?))) {
+            Ok((fd_permit, listener)) => {
                 if let Some(Listener::Failed { .. }) = before {
                     tracing::info!(%addr, %subject, "listening after earlier failures");
                 }
                 let stop = self.stop.child_token();
                 self.spawn_accept(listener, target, stop.clone());
-                Listener::Open { _stop: stop.drop_guard(), _seat: seat }
+                Listener::Open { _stop: stop.drop_guard(), _permit: fd_permit }
             }
             Err(error) => {
                 let now = Instant::now();
@@ -292,7 +292,7 @@ impl Listeners {
 }
 
 /// Yields to other tasks periodically in a long loop.
-async fn rest(count: usize) {
+async fn yield_periodically(count: usize) {
     if count % OPENED_AT_ONCE == OPENED_AT_ONCE - 1 {
         tokio::task::yield_now().await;
     }
@@ -349,10 +349,10 @@ impl Accept {
             }
             let (stream, peer) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
-                Err(error) if is_of_the_connection(&error) => continue,
+                Err(error) if is_connection_error(&error) => continue,
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept connection; retrying");
-                    Box::pin(tokio::time::sleep(ACCEPT_REST)).await;
+                    Box::pin(tokio::time::sleep(ACCEPT_PAUSE)).await;
                     continue;
                 }
             };
@@ -379,7 +379,7 @@ impl Accept {
 }
 
 /// Errors that affect only the connection being accepted.
-fn is_of_the_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }

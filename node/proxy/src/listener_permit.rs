@@ -23,9 +23,9 @@ impl ListenerPermit {
     /// quarter.
     pub(crate) fn take() -> io::Result<ListenerPermit> {
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let (before, seat) = (TAKEN.fetch_add(1, Ordering::Relaxed), ListenerPermit(()));
+        let (before, fd_permit) = (TAKEN.fetch_add(1, Ordering::Relaxed), ListenerPermit(()));
         if before < files / 3 * 2 {
-            return Ok(seat);
+            return Ok(fd_permit);
         }
         let why = format!(
             "listeners for pods and Services have reached their limit, two thirds of the {files} \

@@ -23,10 +23,10 @@ use crate::metrics::ServiceStats;
 use crate::watches::Watches;
 
 /// The pause after a compilation, as a multiple of its duration.
-const REST_FACTOR: u32 = 9;
+const PAUSE_FACTOR: u32 = 9;
 
 /// The maximum pause, which bounds how stale the routes can be.
-const LONGEST_REST: Duration = Duration::from_millis(250);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// How often unreferenced endpoints are removed, and idle connections closed.
 const SWEEP: Duration = Duration::from_secs(30);
@@ -138,7 +138,7 @@ impl Observer {
                 () = sleep_until(next_compile), if self.has_work() => {
                     let started = Instant::now();
                     self.compile();
-                    next_compile = started + (started.elapsed() * (1 + REST_FACTOR)).min(LONGEST_REST);
+                    next_compile = started + (started.elapsed() * (1 + PAUSE_FACTOR)).min(MAX_PAUSE);
                 }
                 _ = sweep.tick() => self.path.endpoints.sweep(POOL_IDLE),
             }

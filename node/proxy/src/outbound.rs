@@ -39,7 +39,7 @@ pub(crate) struct OutboundProxy {
     pub(crate) outside: Arc<EgressClient>,
     /// Serves HTTP on connections that pods open themselves.
     pub(crate) server: Arc<Server>,
-    pub(crate) doors: Arc<Relays>,
+    pub(crate) egress_relays: Arc<Relays>,
     pub(crate) relays: Arc<Relays>,
 }
 

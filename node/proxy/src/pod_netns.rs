@@ -37,13 +37,13 @@ use crate::outbound::name_server::NameServer;
 use crate::outbound::udp::to_service;
 
 /// The interval for retrying failed listeners, and for checking for containers of the same pod.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after an accept error.
-const REST: Duration = Duration::from_millis(50);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum concurrent connections per pod; more wait in the accept queue.
 const CONNECTIONS: usize = 1024;
 /// The DNS port.
-const NAMES: u16 = 53;
+const DNS_PORT: u16 = 53;
 /// The bind address of listeners that connections are steered to. Not localhost, or permission to port-forward to the
 /// pod would give access to every Service.
 const UNLISTED: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 54)), 0);
@@ -58,9 +58,9 @@ pub(crate) struct PodListeners {
 #[derive(Default)]
 struct Services {
     /// Addresses that the catch-all listener covers, if there is one.
-    led: Vec<SocketAddr>,
+    steered_addrs: Vec<SocketAddr>,
     /// Addresses that it does not cover, such as node ports on a loopback address.
-    apart: Vec<SocketAddr>,
+    unsteered_addrs: Vec<SocketAddr>,
     /// Addresses without an endpoint.
     refused: HashSet<SocketAddr>,
 }
@@ -73,8 +73,8 @@ impl Services {
                 (Side::Inside, true) => _ = all.refused.insert(addr),
                 // The node's address may also be the pod's own, and the pod's programs may use the port.
                 (Side::Outside, true) => {}
-                (_, false) if Steering::is_other(addr.ip()) => all.led.push(addr),
-                (_, false) => all.apart.push(addr),
+                (_, false) if Steering::is_other(addr.ip()) => all.steered_addrs.push(addr),
+                (_, false) => all.unsteered_addrs.push(addr),
             }
         }
         all
@@ -126,14 +126,14 @@ impl PodNetwork {
 
     /// Listens for a Service's address. With steering, the port stays free for the pod's programs.
     async fn listen_as_service(&self, addr: SocketAddr) -> io::Result<(TcpListener, ListenerPermit)> {
-        let seat = ListenerPermit::take()?;
+        let fd_permit = ListenerPermit::take()?;
         if let (Some(steering), SocketAddr::V4(at)) = (&self.steering, addr) {
             let listener = self.network.listen(UNLISTED).await?;
             if steering.lead(at, &listener).is_ok() {
-                return Ok((listener, seat));
+                return Ok((listener, fd_permit));
             }
         }
-        Ok((self.network.listen(addr).await?, seat))
+        Ok((self.network.listen(addr).await?, fd_permit))
     }
 
     /// Opens the catch-all listener, if the kernel supports steering.
@@ -175,12 +175,12 @@ impl PodNetwork {
 
     /// Binds a UDP socket to the address of a Service.
     async fn datagrams_as_service(&self, addr: SocketAddr) -> io::Result<(UdpSocket, ListenerPermit)> {
-        let seat = ListenerPermit::take()?;
+        let fd_permit = ListenerPermit::take()?;
         let socket = self.network.datagrams(addr).await?;
         if let (Some(steering), SocketAddr::V4(at)) = (&self.steering, addr) {
             steering.lead_datagrams(at, &socket)?;
         }
-        Ok((socket, seat))
+        Ok((socket, fd_permit))
     }
 
     /// Refuses connections to exactly these addresses.
@@ -200,10 +200,10 @@ impl PodNetwork {
 impl PodListeners {
     /// Applies changes until stopped.
     pub(crate) async fn run(self) {
-        let (mut houses, mut front) = (HashMap::new(), None);
+        let (mut namespaces, mut access) = (HashMap::new(), None);
         let path = Arc::clone(&self.out.path);
         let (mut swaps, mut changes) = (path.swaps(), path.local.houses());
-        let mut again = interval(AGAIN);
+        let mut again = interval(RETRY_INTERVAL);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             // Cancel-safe: each branch only triggers a reconciliation.
@@ -211,131 +211,140 @@ impl PodListeners {
                 swapped = swaps.changed() => if swapped.is_err() { return },
                 // The sender is in `path`.
                 _ = changes.changed() => {}
-                _ = again.tick(), if !houses.is_empty() => {}
+                _ = again.tick(), if !namespaces.is_empty() => {}
                 () = self.stop.cancelled() => return,
             }
             let up_to = *changes.borrow_and_update();
-            self.follow(&mut houses, &mut front).await;
+            self.follow(&mut namespaces, &mut access).await;
             path.local.set_furnished(up_to);
         }
     }
 
-    /// `front` is created with the first namespace, if the kernel supports it.
-    async fn follow(&self, houses: &mut HashMap<IpAddr, PodNetwork>, front: &mut Option<Option<HostAccess>>) {
+    /// `access` is created with the first namespace, if the kernel supports it.
+    async fn follow(
+        &self,
+        namespaces: &mut HashMap<IpAddr, PodNetwork>,
+        access: &mut Option<Option<HostAccess>>,
+    ) {
         let now = self.out.path.local.networks();
-        if now.is_empty() && houses.is_empty() {
+        if now.is_empty() && namespaces.is_empty() {
             return;
         }
-        let front = front.get_or_insert_with(|| {
-            let unled = |error: &io::Error| tracing::debug!(%error, "failed to set up steering; the host reaches only the declared ports of pods");
-            HostAccess::open(&self.out.path, &self.stop).inspect_err(unled).ok()
+        let access = access.get_or_insert_with(|| {
+            let log_failure = |error: &io::Error| tracing::debug!(%error, "failed to set up steering; the host reaches only the declared ports of pods");
+            HostAccess::open(&self.out.path, &self.stop).inspect_err(log_failure).ok()
         });
-        houses.retain(|addr, house| {
+        namespaces.retain(|addr, pod_ns| {
             let is_there =
-                now.iter().any(|(pod, network)| pod.addr == *addr && Arc::ptr_eq(network, &house.network));
-            if let (false, Some(front)) = (is_there, &front) {
-                front.forget(*addr);
+                now.iter().any(|(pod, network)| pod.addr == *addr && Arc::ptr_eq(network, &pod_ns.network));
+            if let (false, Some(access)) = (is_there, &access) {
+                access.forget(*addr);
             }
             is_there
         });
         let services = Services::of(&self.out.path.routes());
         for (pod, network) in now {
-            let house = houses.entry(pod.addr).or_insert_with(|| {
-                if let Some(front) = &front {
-                    front.lead(pod.addr);
+            let pod_ns = namespaces.entry(pod.addr).or_insert_with(|| {
+                if let Some(access) = &access {
+                    access.lead(pod.addr);
                 }
                 PodNetwork::new(pod, network)
             });
-            self.furnish(house, &services).await;
+            self.reconcile(pod_ns, &services).await;
         }
     }
 
     /// Opens the sockets that one namespace needs, and closes the rest.
-    async fn furnish(&self, house: &mut PodNetwork, services: &Services) {
-        house.refuse(&services.refused);
-        self.take_others(house).await;
-        let wanted = self.wanted(house, services);
+    async fn reconcile(&self, pod_ns: &mut PodNetwork, services: &Services) {
+        pod_ns.refuse(&services.refused);
+        self.open_catch_all(pod_ns).await;
+        let wanted = self.wanted(pod_ns, services);
         let addrs: HashSet<SocketAddr> = wanted.iter().map(|(addr, _)| *addr).collect();
-        house.open.retain(|addr, _| addrs.contains(addr));
+        pod_ns.open.retain(|addr, _| addrs.contains(addr));
         for (addr, target) in wanted {
-            if house.open.contains_key(&addr) {
+            if pod_ns.open.contains_key(&addr) {
                 continue;
             }
             let listener = match target {
-                Target::Service(_) => {
-                    house.listen_as_service(addr).await.map(|(listener, seat)| (listener, Some(seat)))
-                }
-                _ => house.network.listen(addr).await.map(|listener| (listener, None)),
+                Target::Service(_) => pod_ns
+                    .listen_as_service(addr)
+                    .await
+                    .map(|(listener, fd_permit)| (listener, Some(fd_permit))),
+                _ => pod_ns.network.listen(addr).await.map(|listener| (listener, None)),
             };
             match listener {
-                Ok((listener, seat)) => {
-                    let guard =
-                        self.accept(house, &house.room, listener, move |path, server, stream, peer, stop| {
+                Ok((listener, fd_permit)) => {
+                    let guard = self.accept(
+                        pod_ns,
+                        &pod_ns.room,
+                        listener,
+                        move |path, server, stream, peer, stop| {
                             let target = target.clone();
                             async move { serve(path, &server, stream, peer, target, stop).await }
-                        });
-                    house.open.insert(addr, (guard, seat));
+                        },
+                    );
+                    pod_ns.open.insert(addr, (guard, fd_permit));
                 }
                 // The pod has bound the port itself, perhaps on the wildcard address.
                 Err(error) => {
-                    tracing::debug!(pod = house.pod.name, %addr, %error, "failed to listen in the pod's network namespace")
+                    tracing::debug!(pod = pod_ns.pod.name, %addr, %error, "failed to listen in the pod's network namespace")
                 }
             }
         }
-        self.lead_to_guests(house).await;
-        self.take_datagrams(house).await;
-        self.answer_names(house).await;
+        self.open_guest_ports(pod_ns).await;
+        self.open_udp_services(pod_ns).await;
+        self.start_dns(pod_ns).await;
     }
 
-    async fn take_datagrams(&self, house: &mut PodNetwork) {
+    async fn open_udp_services(&self, pod_ns: &mut PodNetwork) {
         let path = &self.out.path;
         let routes = Arc::clone(&path.routes());
-        house.datagrams.retain(|addr, _| routes.takers(*addr).is_some());
+        pod_ns.datagrams.retain(|addr, _| routes.udp_backends(*addr).is_some());
         for (addr, _, _) in routes.datagrams().filter(|(_, _, side)| *side == Side::Inside) {
-            let is_relayed = house.udp.is_some() && Steering::is_other(addr.ip());
-            if is_relayed || house.datagrams.contains_key(&addr) {
+            let is_relayed = pod_ns.udp.is_some() && Steering::is_other(addr.ip());
+            if is_relayed || pod_ns.datagrams.contains_key(&addr) {
                 continue;
             }
-            match house.datagrams_as_service(addr).await {
-                Ok((socket, seat)) => {
-                    let carry = carry(socket, to_service(path, addr, Some(house.pod.addr)));
-                    house.datagrams.insert(addr, (AbortOnDropHandle::new(tokio::spawn(carry)), seat));
+            match pod_ns.datagrams_as_service(addr).await {
+                Ok((socket, fd_permit)) => {
+                    let carry = carry(socket, to_service(path, addr, Some(pod_ns.pod.addr)));
+                    pod_ns.datagrams.insert(addr, (AbortOnDropHandle::new(tokio::spawn(carry)), fd_permit));
                 }
                 Err(error) => {
-                    tracing::debug!(pod = house.pod.name, %addr, %error, "failed to listen in the pod's network namespace")
+                    tracing::debug!(pod = pod_ns.pod.name, %addr, %error, "failed to listen in the pod's network namespace")
                 }
             }
         }
     }
 
-    async fn answer_names(&self, house: &mut PodNetwork) {
-        let Some(server) = house.names.is_none().then(|| NAME_SERVER.parse().ok()).flatten() else { return };
-        let addr = SocketAddr::new(server, NAMES);
-        let Ok((datagrams, connections)) = house.listen_for_dns(addr).await else { return };
-        let steered = house.udp.as_ref().map(|(replies, _)| (Arc::clone(replies), addr));
-        let server = NameServer { out: self.out.clone(), pod: Arc::clone(&house.pod) };
-        house.names = Some([
-            AbortOnDropHandle::new(tokio::spawn(server.clone().answer_datagrams(datagrams, steered))),
-            AbortOnDropHandle::new(tokio::spawn(server.answer_connections(connections))),
+    async fn start_dns(&self, pod_ns: &mut PodNetwork) {
+        let Some(server) = pod_ns.names.is_none().then(|| NAME_SERVER.parse().ok()).flatten() else { return };
+        let addr = SocketAddr::new(server, DNS_PORT);
+        let Ok((datagrams, connections)) = pod_ns.listen_for_dns(addr).await else { return };
+        let steered = pod_ns.udp.as_ref().map(|(replies, _)| (Arc::clone(replies), addr));
+        let server = NameServer { out: self.out.clone(), pod: Arc::clone(&pod_ns.pod) };
+        pod_ns.names = Some([
+            AbortOnDropHandle::new(tokio::spawn(server.clone().serve_udp(datagrams, steered))),
+            AbortOnDropHandle::new(tokio::spawn(server.serve_tcp(connections))),
         ]);
     }
 
     /// Accepts connections to Services, other pods and external hosts.
-    async fn take_others(&self, house: &mut PodNetwork) {
-        if house.others.is_some() {
+    async fn open_catch_all(&self, pod_ns: &mut PodNetwork) {
+        if pod_ns.others.is_some() {
             return;
         }
-        let listener = match house.listen_for_others(&self.out).await {
+        let listener = match pod_ns.listen_for_others(&self.out).await {
             Ok(Some(opened)) => opened,
             Ok(None) => return,
             Err(error) => {
-                tracing::debug!(pod = house.pod.name, %error, "failed to open the pod's outbound listener; retrying");
+                tracing::debug!(pod = pod_ns.pod.name, %error, "failed to open the pod's outbound listener; retrying");
                 return;
             }
         };
-        let (out, pod) = (self.out.clone(), Arc::clone(&house.pod));
+        let (out, pod) = (self.out.clone(), Arc::clone(&pod_ns.pod));
         let connections =
-            self.accept(house, &house.room, listener, move |path, server, stream, peer, stop| {
+            self.accept(pod_ns, &pod_ns.room, listener, move |path, server, stream, peer, stop| {
                 let (out, pod) = (out.clone(), Arc::clone(&pod));
                 async move {
                     let is_service = |to: &SocketAddr| {
@@ -348,16 +357,20 @@ impl PodListeners {
                     }
                 }
             });
-        house.others = Some(connections);
+        pod_ns.others = Some(connections);
     }
 
     /// The addresses that need their own listener: some of the Services', and those of WebAssembly containers in the
     /// same pod.
-    fn wanted(&self, house: &PodNetwork, services: &Services) -> Vec<(SocketAddr, Target)> {
-        let (path, pod) = (&self.out.path, house.pod.addr);
-        let not_led = if house.others.is_some() { &[] } else { services.led.as_slice() };
-        let mut wanted: Vec<_> =
-            services.apart.iter().chain(not_led).map(|addr| (*addr, Target::Service(*addr))).collect();
+    fn wanted(&self, pod_ns: &PodNetwork, services: &Services) -> Vec<(SocketAddr, Target)> {
+        let (path, pod) = (&self.out.path, pod_ns.pod.addr);
+        let uncovered = if pod_ns.others.is_some() { &[] } else { services.steered_addrs.as_slice() };
+        let mut wanted: Vec<_> = services
+            .unsteered_addrs
+            .iter()
+            .chain(uncovered)
+            .map(|addr| (*addr, Target::Service(*addr)))
+            .collect();
         // Not on the wildcard address: Services use the same port on their addresses.
         wanted.extend(path.local.registered_at(pod).into_iter().flat_map(|addr| {
             let target = Target::Pod(path.endpoints.intern(addr, Locality::Here));
@@ -371,7 +384,7 @@ impl PodListeners {
     /// address the kernel chose.
     fn accept<F>(
         &self,
-        house: &PodNetwork,
+        pod_ns: &PodNetwork,
         room: &Arc<Semaphore>,
         listener: TcpListener,
         serve: impl Fn(Arc<DataPath>, Arc<Server>, Stream, SocketAddr, CancellationToken) -> F + Send + 'static,
@@ -380,7 +393,7 @@ impl PodListeners {
         F: Future<Output = ()> + Send + 'static,
     {
         let (path, server) = (Arc::clone(&self.out.path), Arc::clone(&self.out.server));
-        let (room, pod) = (Arc::clone(room), Arc::clone(&house.pod));
+        let (room, pod) = (Arc::clone(room), Arc::clone(&pod_ns.pod));
         let stop = self.stop.child_token();
         let guard = stop.clone().drop_guard();
         let tasks = path.tasks.clone();
@@ -390,7 +403,7 @@ impl PodListeners {
                     Ok(accepted) => accepted,
                     Err(error) => {
                         tracing::debug!(%error, "failed to accept connection in the pod's network namespace");
-                        tokio::time::sleep(REST).await;
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
                         continue;
                     }
                 };

@@ -45,7 +45,7 @@ use crate::report::Report;
 const NODE: &str = "here";
 
 /// The timeout for expected events, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A proxy with its cluster. Each has a network of its own: 127.x.y.0/25 for pods, the rest for Services.
 struct Cluster {
@@ -218,7 +218,7 @@ async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, all).await.unwrap_or_else(|_| panic!("never came true: {what}"));
+    tokio::time::timeout(TIMEOUT, all).await.unwrap_or_else(|_| panic!("never came true: {what}"));
 }
 
 /// Service `name` of one port in namespace `shop`.

@@ -81,9 +81,9 @@ fn render(routes: &Routes) -> String {
     let mut datagrams: Vec<_> = routes
         .datagrams()
         .map(|(addr, port, side)| {
-            let takers = if side == Side::Inside { &port.inside } else { &port.outside };
-            let takers: Vec<_> = takers.iter().map(|(addr, _)| addr.to_string()).collect();
-            format!("\ndatagrams: {addr} {side:?} to {}", takers.join(" "))
+            let udp_backends = if side == Side::Inside { &port.inside } else { &port.outside };
+            let udp_backends: Vec<_> = udp_backends.iter().map(|(addr, _)| addr.to_string()).collect();
+            format!("\ndatagrams: {addr} {side:?} to {}", udp_backends.join(" "))
         })
         .collect();
     datagrams.sort_unstable();
@@ -346,6 +346,6 @@ fn a_load_balancer_has_its_ports_at_the_node_s_address_but_for_those_of_endpoint
     let routes = table([balancer, api], node);
     let at = |port| SocketAddr::new(node, port);
     assert!(routes.by_addr(at(80)).is_some() && routes.by_addr(at(6443)).is_none());
-    assert!(routes.takers(at(5353)).is_some() && routes.takers(at(5354)).is_none());
+    assert!(routes.udp_backends(at(5353)).is_some() && routes.udp_backends(at(5354)).is_none());
     assert!(routes.addresses().all(|(addr, _)| addr != at(80)), "in a pod's network the port is the pod's");
 }

@@ -26,7 +26,7 @@ use super::socket::ClientSocket;
 use crate::data_path::response::{OpenRequests, ResponseBody, text};
 use crate::data_path::upgrade::{Offer, Switched};
 use crate::data_path::{DataPath, splice};
-use crate::headers::{ForProxy, asks_to_leave_http, strip_request};
+use crate::headers::{ForProxy, requests_upgrade, strip_request};
 use crate::interim::{self, Interim};
 use crate::spawn::Spawn;
 
@@ -217,7 +217,7 @@ impl<H: Handler> Connection<H> {
         if may_be_proxy && request.uri().authority().is_some() {
             request.extensions_mut().insert(ForProxy);
         }
-        if asks_to_leave_http(request) {
+        if requests_upgrade(request) {
             let offer = Offer(request.headers().get(UPGRADE).cloned());
             request.extensions_mut().insert(offer);
         }

@@ -116,14 +116,14 @@ impl Endpoint {
     }
 
     /// Whether an in-process handler serves its requests.
-    pub(crate) fn answers_in_process(&self) -> bool {
+    pub(crate) fn has_local_handler(&self) -> bool {
         self.slot.is_registered()
     }
 
     /// Whether a request to it is an in-process call. Also true if it serves nothing, which may have become the case
     /// since it was picked.
     pub(crate) fn is_called_in_process(&self) -> bool {
-        self.answers_in_process() || !self.is_connected_to() || self.is_silent()
+        self.has_local_handler() || !self.is_connected_to() || self.is_silent()
     }
 
     /// Whether it is known to be a `wasi:http` handler on another node.

@@ -37,7 +37,7 @@ enum AttemptError {
 }
 
 enum Outcome {
-    Answered(Response<ResponseBody>),
+    Responded(Response<ResponseBody>),
     /// The request is intact, and may be retried elsewhere.
     Unsent(Request<Body>, AttemptError),
 }
@@ -54,13 +54,13 @@ impl DataPath {
         let active = route.port.stats.enter();
         let mut record = self.record_service(&route, caller, &mut request);
         let mut tried: Vec<SocketAddr> = Vec::new();
-        let (mut wait, mut setback) = (Wait::default(), AttemptError::Refused);
+        let (mut wait, mut last_error) = (Wait::default(), AttemptError::Refused);
         let mut response = loop {
             let picked = if tried.len() < MAX_ATTEMPTS { self.pick(&route, caller, &tried) } else { None };
             let Some(endpoint) = picked else {
-                route = match Box::pin(wait.next(self, &route, may_hold(&route, &setback))).await {
+                route = match Box::pin(wait.next(self, &route, may_hold(&route, &last_error))).await {
                     Ok(Some(renewed)) => renewed,
-                    Ok(None) => break no_endpoint(&route, &setback),
+                    Ok(None) => break no_endpoint(&route, &last_error),
                     Err(error) => {
                         break text(
                             StatusCode::SERVICE_UNAVAILABLE,
@@ -75,11 +75,11 @@ impl DataPath {
                 record.set_endpoint(endpoint.addr);
             }
             match self.attempt(&endpoint, &route, caller, request).await {
-                Outcome::Answered(response) => break response,
+                Outcome::Responded(response) => break response,
                 Outcome::Unsent(unsent, why) => {
                     self.metrics.retries.inc();
                     tried.push(endpoint.addr);
-                    (request, setback) = (unsent, why);
+                    (request, last_error) = (unsent, why);
                 }
             }
         };
@@ -115,14 +115,14 @@ impl DataPath {
         let about = ErrorSubject::Service(route, endpoint);
         let service = Some(&*route.port.service);
         if let Err(denied) = self.permit(caller, (endpoint.addr, endpoint.place), service, Protocol::Tcp) {
-            return Outcome::Answered(forbidden(about, denied));
+            return Outcome::Responded(forbidden(about, denied));
         }
         if endpoint.is_called_in_process() {
             return self.call_local(endpoint, about, caller, request).await;
         }
         if self.is_service_address(endpoint.addr) {
             let line = format!("{about} is the address of a service, not of a pod");
-            return Outcome::Answered(text(StatusCode::LOOP_DETECTED, line));
+            return Outcome::Responded(text(StatusCode::LOOP_DETECTED, line));
         }
         Box::pin(self.call_remote(endpoint, route.port.wire(), about, caller, request)).await
     }
@@ -145,7 +145,7 @@ impl DataPath {
             Box::pin(self.call_remote(endpoint, Wire::Http1, about, caller, request)).await
         };
         let mut response = match outcome {
-            Outcome::Answered(response) => response,
+            Outcome::Responded(response) => response,
             Outcome::Unsent(_, AttemptError::Refused) => {
                 text(StatusCode::SERVICE_UNAVAILABLE, format!("{about} is not accepting requests"))
             }
@@ -164,7 +164,7 @@ impl DataPath {
     ) -> Option<Response<ResponseBody>> {
         let record = self.record(Hop::Link, caller.addr, &mut request);
         let outcome = self.call_local(endpoint, ErrorSubject::Pod(endpoint), caller, request).await;
-        let Outcome::Answered(mut response) = outcome else { return None };
+        let Outcome::Responded(mut response) = outcome else { return None };
         strip_response(&mut response);
         attach(record, &mut response);
         Some(response)
@@ -181,7 +181,7 @@ impl DataPath {
         let registered = endpoint.slot.registered();
         let (call, traffic, record) = match registered.as_ref() {
             Some(_) if request.extensions().get::<Offer>().is_some() => {
-                return Outcome::Answered(no_upgrade(about));
+                return Outcome::Responded(no_upgrade(about));
             }
             Some(local) => {
                 let mut record = self.record(Hop::Guest, caller.addr, &mut request);
@@ -206,7 +206,7 @@ impl DataPath {
             Err(error) => failed_call(about, &error),
         };
         attach(record, &mut response);
-        Outcome::Answered(response)
+        Outcome::Responded(response)
     }
 
     async fn call_remote(
@@ -220,7 +220,7 @@ impl DataPath {
         match self.send(endpoint, wire, about, caller, request).await {
             Ok(response) => {
                 endpoint.reached();
-                Outcome::Answered(response)
+                Outcome::Responded(response)
             }
             Err(Failed::Connect(request, ConnectError::Unavailable)) => {
                 // The next owner of the port may not be a handler.
@@ -228,7 +228,7 @@ impl DataPath {
                 Outcome::Unsent(*request, AttemptError::Refused)
             }
             Err(Failed::Connect(_, ConnectError::Denied(denied))) => {
-                Outcome::Answered(forbidden(about, denied))
+                Outcome::Responded(forbidden(about, denied))
             }
             Err(Failed::Connect(request, error)) => {
                 if error.ejects() {
@@ -239,7 +239,7 @@ impl DataPath {
             Err(Failed::Lost(error)) => {
                 tracing::debug!(endpoint = %endpoint.addr, error, "connection lost before a response");
                 let line = format!("{about} closed the connection before responding");
-                Outcome::Answered(text(StatusCode::BAD_GATEWAY, line))
+                Outcome::Responded(text(StatusCode::BAD_GATEWAY, line))
             }
         }
     }
@@ -278,9 +278,9 @@ impl DataPath {
 }
 
 /// Whether waiting may help: there are endpoints, and not only ones that fail to connect.
-fn may_hold(route: &Route, setback: &AttemptError) -> bool {
+fn may_hold(route: &Route, last_error: &AttemptError) -> bool {
     let endpoints = &route.backends().endpoints;
-    match setback {
+    match last_error {
         AttemptError::Refused | AttemptError::Connect(ConnectError::Link(_)) => !endpoints.is_empty(),
         AttemptError::Connect(_) => endpoints.iter().any(|endpoint| !endpoint.is_connected_to()),
     }
@@ -340,10 +340,10 @@ fn no_connection(about: &str, error: &ConnectError) -> Response<ResponseBody> {
 }
 
 /// The response when no endpoint accepted the request.
-fn no_endpoint(route: &Route, setback: &AttemptError) -> Response<ResponseBody> {
+fn no_endpoint(route: &Route, last_error: &AttemptError) -> Response<ResponseBody> {
     let service = &route.port.service;
     let backends = route.backends();
-    if let (AttemptError::Connect(error), false) = (setback, backends.endpoints.is_empty()) {
+    if let (AttemptError::Connect(error), false) = (last_error, backends.endpoints.is_empty()) {
         return no_connection(&format!("service {service}"), error);
     }
     let why = match (backends.endpoints.len(), backends.of, backends.policy) {

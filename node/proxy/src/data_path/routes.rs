@@ -32,7 +32,7 @@ struct Derived {
     /// The UDP addresses of Services.
     datagrams: HashMap<SocketAddr, (Arc<DatagramRoute>, Side)>,
     /// Their endpoints, by address and port.
-    takers: HashMap<SocketAddr, Locality>,
+    udp_backends: HashMap<SocketAddr, Locality>,
 }
 
 /// A Service's port, and the side from which it is called.
@@ -165,7 +165,7 @@ impl Routes {
         let mut derived = Derived::default();
         for service in self.contributors.values() {
             for port in &service.datagrams {
-                derived.takers.extend(port.inside.iter().chain(port.outside.iter()).copied());
+                derived.udp_backends.extend(port.inside.iter().chain(port.outside.iter()).copied());
                 for (addr, side) in service.reach.addresses(port.port, port.node_port, node) {
                     derived.datagrams.entry(addr).or_insert_with(|| (Arc::clone(port), side));
                 }
@@ -185,7 +185,7 @@ impl Routes {
             }
             for port in &service.datagrams {
                 let addr = SocketAddr::new(node, port.port);
-                if !derived.takers.contains_key(&addr) {
+                if !derived.udp_backends.contains_key(&addr) {
                     derived.datagrams.entry(addr).or_insert_with(|| (Arc::clone(port), Side::Outside));
                 }
             }
@@ -205,7 +205,7 @@ impl Routes {
     }
 
     /// The endpoints for datagrams to this address, if a Service has it.
-    pub(crate) fn takers(&self, addr: SocketAddr) -> Option<(&UdpBackends, &DatagramRoute)> {
+    pub(crate) fn udp_backends(&self, addr: SocketAddr) -> Option<(&UdpBackends, &DatagramRoute)> {
         let (port, side) = self.derived.datagrams.get(&addr)?;
         Some((if *side == Side::Inside { &port.inside } else { &port.outside }, port))
     }
@@ -216,8 +216,8 @@ impl Routes {
     }
 
     /// The location of the UDP endpoint with this address, if it belongs to a Service.
-    pub(crate) fn taker(&self, addr: SocketAddr) -> Option<Locality> {
-        self.derived.takers.get(&addr).copied()
+    pub(crate) fn udp_locality(&self, addr: SocketAddr) -> Option<Locality> {
+        self.derived.udp_backends.get(&addr).copied()
     }
 
     /// The Service of this name.

@@ -57,7 +57,7 @@ pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) ->
             && let Some(endpoint) = path.pick(&route, caller, &tried)
         {
             tried.push(endpoint.addr);
-            if endpoint.answers_in_process() {
+            if endpoint.has_local_handler() {
                 return Backend::Handler;
             }
             if path.is_service_address(endpoint.addr) {

@@ -49,12 +49,12 @@ pub(crate) async fn answer<F: Future<Output = Answer>>(
     if packet.get(2)? & IS_ANSWER != 0 {
         return None;
     }
-    let Ok(question) = Message::from_vec(packet) else {
+    let Ok(request) = Message::from_vec(packet) else {
         return Message::error_msg(id, OpCode::Query, ResponseCode::FormErr).to_vec().ok();
     };
-    let found = match (question.metadata.op_code, &question.queries[..]) {
+    let found = match (request.metadata.op_code, &request.queries[..]) {
         // RFC 6891 §6.1.3.
-        _ if question.edns.as_ref().is_some_and(|edns| edns.version() > 0) => {
+        _ if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) => {
             Answer { code: ResponseCode::BADVERS, ..Answer::default() }
         }
         (OpCode::Query, [query]) => find(query.clone()).await,
@@ -63,19 +63,19 @@ pub(crate) async fn answer<F: Future<Output = Answer>>(
     };
     let room = match transport {
         Transport::Connection => u16::MAX,
-        Transport::Datagram => question.max_payload().min(DATAGRAM_BYTES),
+        Transport::Datagram => request.max_payload().min(DATAGRAM_BYTES),
     };
-    let mut reply = Message::new(id, MessageType::Response, question.metadata.op_code);
-    reply.metadata = Metadata::response_from_request(&question.metadata);
+    let mut reply = Message::new(id, MessageType::Response, request.metadata.op_code);
+    reply.metadata = Metadata::response_from_request(&request.metadata);
     reply.metadata.response_code = found.code;
     reply.metadata.authoritative = true;
     reply.metadata.recursion_available = true;
-    reply.edns = question.edns.map(|_| {
+    reply.edns = request.edns.map(|_| {
         let mut edns = Edns::new();
         edns.set_max_payload(DATAGRAM_BYTES);
         edns
     });
-    reply.queries = question.queries;
+    reply.queries = request.queries;
     reply.answers = found.records;
     reply.authorities.extend(found.soa.map(|soa| *soa));
     reply.additionals = found.additionals;
@@ -123,16 +123,16 @@ mod tests {
         Answer { records: (0..count).map(record).collect(), ..Answer::default() }
     }
 
-    async fn reply(question: &Message, transport: Transport) -> Message {
-        let packet = answer(&question.to_vec().unwrap(), transport, known).await.unwrap();
+    async fn reply(request: &Message, transport: Transport) -> Message {
+        let packet = answer(&request.to_vec().unwrap(), transport, known).await.unwrap();
         Message::from_vec(&packet).unwrap()
     }
 
     #[tokio::test]
     async fn a_question_gets_its_answer() {
-        let question = ask("2.", RecordType::A);
-        let reply = reply(&question, Transport::Datagram).await;
-        assert_eq!((reply.metadata.id, &reply.queries), (7, &question.queries));
+        let request = ask("2.", RecordType::A);
+        let reply = reply(&request, Transport::Datagram).await;
+        assert_eq!((reply.metadata.id, &reply.queries), (7, &request.queries));
         assert_eq!(reply.answers.len(), 2);
         assert!(!reply.metadata.truncation && reply.edns.is_none());
     }
@@ -145,18 +145,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_datagram_has_what_its_receiver_takes() {
-        let mut question = ask("200.", RecordType::A);
-        let short = reply(&question, Transport::Datagram).await;
+        let mut request = ask("200.", RecordType::A);
+        let short = reply(&request, Transport::Datagram).await;
         assert!(
             short.metadata.truncation && (20..32).contains(&short.answers.len()),
             "{}",
             short.answers.len()
         );
-        question.edns = Some(Edns::new());
-        question.edns.as_mut().unwrap().set_max_payload(4096);
-        let longer = reply(&question, Transport::Datagram).await;
+        request.edns = Some(Edns::new());
+        request.edns.as_mut().unwrap().set_max_payload(4096);
+        let longer = reply(&request, Transport::Datagram).await;
         assert!(longer.metadata.truncation && longer.edns.is_some() && longer.answers.len() > 60);
-        let whole = reply(&question, Transport::Connection).await;
+        let whole = reply(&request, Transport::Connection).await;
         assert!(!whole.metadata.truncation && whole.answers.len() == 200);
     }
 

@@ -49,14 +49,14 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Capacity and TTL of the cache of names by address. Programs may cache an address for their whole lifetime, but few
 /// for longer than this without a connection.
 const ADDRESSES: u64 = 4096;
-const REMEMBERED: Duration = Duration::from_secs(60 * 60);
+const NAMES_TTL: Duration = Duration::from_secs(60 * 60);
 /// Maximum names cached per address.
 const NAMES: usize = 64;
 
 /// Limits of the cache that suppresses repeated denial events: pods, hosts per pod, and TTL.
-const TOLD_PODS: u64 = 1024;
-const TOLD_HOSTS: usize = 16;
-const TELL_AGAIN: Duration = Duration::from_secs(10 * 60);
+const REPORTED_PODS: u64 = 1024;
+const REPORTED_HOSTS: usize = 16;
+const REPORT_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// Capacity and lifetimes of the caches of lookups, and of clients that are pinned to a set of addresses.
 const PINNED: u64 = 1024;
@@ -73,7 +73,7 @@ pub(crate) struct EgressClient {
     names: Cache<IpAddr, Arc<[Box<str>]>>,
     /// Receives denials. The next field holds the recently reported hosts, by pod uid.
     reporter: OnceLock<Arc<dyn Reporter>>,
-    told: Cache<String, Arc<[Box<str>]>>,
+    reported: Cache<String, Arc<[Box<str>]>>,
     /// Resolves record types other than addresses. Created on first use, from the host's configuration.
     resolver: OnceCell<TokioResolver>,
     spawn: Spawn,
@@ -94,14 +94,14 @@ struct Clients {
 
 impl EgressClient {
     pub(crate) fn new(egress: Egress, policy: Enforcer, spawn: Spawn) -> EgressClient {
-        let names = Cache::builder().max_capacity(ADDRESSES).time_to_live(REMEMBERED).build();
-        let told = Cache::builder().max_capacity(TOLD_PODS).time_to_live(TELL_AGAIN).build();
+        let names = Cache::builder().max_capacity(ADDRESSES).time_to_live(NAMES_TTL).build();
+        let reported = Cache::builder().max_capacity(REPORTED_PODS).time_to_live(REPORT_INTERVAL).build();
         EgressClient {
             egress,
             policy,
             names,
             reporter: OnceLock::new(),
-            told,
+            reported,
             resolver: OnceCell::new(),
             spawn,
             clients: OnceLock::new(),
@@ -128,7 +128,7 @@ impl EgressClient {
             Ok(())
         } else {
             let host = format!("{host}:{port}");
-            self.tell_denied(from, &host);
+            self.report_denied(from, &host);
             Err(OutboundError::Denied { host })
         }
     }
@@ -137,7 +137,7 @@ impl EgressClient {
     /// response.
     pub(crate) fn renew(&self, from: &PodIdentity, addr: IpAddr) {
         let names = self.names.get(&addr).unwrap_or_default();
-        names.iter().filter(|name| self.knows(from, name)).for_each(|name| self.remember(addr, name));
+        names.iter().filter(|name| self.may_resolve(from, name)).for_each(|name| self.remember(addr, name));
     }
 
     /// Reports subsequent denials as events of their pods.
@@ -146,16 +146,16 @@ impl EgressClient {
         self.reporter.set(reporter).ok();
     }
 
-    fn tell_denied(&self, from: &PodIdentity, host: &str) {
+    fn report_denied(&self, from: &PodIdentity, host: &str) {
         let Some(reporter) = self.reporter.get() else { return };
-        let told = self.told.entry_by_ref(&from.uid).and_compute_with(|told| {
-            let told = told.map(moka::Entry::into_value).unwrap_or_default();
-            if told.len() >= TOLD_HOSTS || told.iter().any(|known| **known == *host) {
+        let reported = self.reported.entry_by_ref(&from.uid).and_compute_with(|reported| {
+            let reported = reported.map(moka::Entry::into_value).unwrap_or_default();
+            if reported.len() >= REPORTED_HOSTS || reported.iter().any(|known| **known == *host) {
                 return Op::Nop;
             }
-            Op::Put(told.iter().cloned().chain([host.into()]).collect())
+            Op::Put(reported.iter().cloned().chain([host.into()]).collect())
         });
-        if matches!(told, CompResult::Inserted(_) | CompResult::ReplacedWith(_)) {
+        if matches!(reported, CompResult::Inserted(_) | CompResult::ReplacedWith(_)) {
             let message = format!(
                 "egress to {host} is denied: it is not in the cluster, and no rule allows it. Add it \
                  to the pod's annotation isopod.dev/egress, or for all pods to the node's option \
@@ -166,15 +166,15 @@ impl EgressClient {
     }
 
     /// Whether the pod may resolve this host.
-    fn knows(&self, from: &PodIdentity, host: &str) -> bool {
+    fn may_resolve(&self, from: &PodIdentity, host: &str) -> bool {
         (self.egress.knows(host) || from.egress.knows(host))
             && self.policy.is_below_ceiling(&from.namespace, host, None)
     }
 
     /// The addresses of a host that the pod may reach; `None` if it may not, or there is none.
     pub(crate) async fn resolve(&self, from: &PodIdentity, host: &str) -> Option<Vec<IpAddr>> {
-        if !self.knows(from, host) {
-            self.tell_denied(from, host);
+        if !self.may_resolve(from, host) {
+            self.report_denied(from, host);
             return None;
         }
         if is_node_host(host) {
@@ -225,7 +225,7 @@ impl EgressClient {
         // A reverse lookup is allowed for pods that may reach the address.
         let subject =
             name.parse_arpa_name().map_or_else(|_| host.to_owned(), |range| range.addr().to_string());
-        if !self.knows(from, &subject) {
+        if !self.may_resolve(from, &subject) {
             return Answer::no_such_name();
         }
         let asked = self.resolver.get_or_try_init(|| async { TokioResolver::builder_tokio()?.build() }).await;

@@ -28,13 +28,13 @@ const TTL: u32 = 5;
 /// The version of the Kubernetes DNS specification that is served.
 const SCHEMA_VERSION: &str = "1.1.0";
 /// The maximum size of a query.
-const QUESTION_BYTES: usize = 1024;
+const QUERY_BYTES: usize = 1024;
 /// Maximum concurrent queries, and TCP connections, per pod; more wait.
-const AT_A_TIME: usize = 64;
+const MAX_CONCURRENT: usize = 64;
 /// A connection is closed after this long without a query.
 const IDLE: Duration = Duration::from_secs(10);
 /// The pause after a receive or accept error.
-const REST: Duration = Duration::from_millis(50);
+const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// The DNS server of one pod.
 #[derive(Clone)]
@@ -45,27 +45,23 @@ pub(crate) struct NameServer {
 
 impl NameServer {
     /// Serves queries over UDP. If they are steered to `socket`, `steered` sends the replies from its address.
-    pub(crate) async fn answer_datagrams(
-        self,
-        socket: UdpSocket,
-        steered: Option<(Arc<RawUdp>, SocketAddr)>,
-    ) {
-        let (socket, mut asked) = (Arc::new(socket), JoinSet::new());
+    pub(crate) async fn serve_udp(self, socket: UdpSocket, steered: Option<(Arc<RawUdp>, SocketAddr)>) {
+        let (socket, mut queries) = (Arc::new(socket), JoinSet::new());
         loop {
-            let mut question = vec![0; QUESTION_BYTES];
-            let Ok((length, asker)) = socket.recv_from(&mut question).await else {
-                tokio::time::sleep(REST).await;
+            let mut request = vec![0; QUERY_BYTES];
+            let Ok((length, client)) = socket.recv_from(&mut request).await else {
+                tokio::time::sleep(ERROR_PAUSE).await;
                 continue;
             };
-            question.truncate(length);
-            has_room(&mut asked).await;
+            request.truncate(length);
+            wait_for_capacity(&mut queries).await;
             let (server, socket, steered) = (self.clone(), socket.clone(), steered.clone());
-            asked.spawn(async move {
-                if let Some(answer) = server.answer(&question, Transport::Datagram).await {
+            queries.spawn(async move {
+                if let Some(answer) = server.answer(&request, Transport::Datagram).await {
                     // The client may be gone; ignore errors.
                     match steered {
-                        Some((replies, from)) => _ = replies.send(&answer, from, asker),
-                        None => _ = socket.send_to(&answer, asker).await,
+                        Some((replies, from)) => _ = replies.send(&answer, from, client),
+                        None => _ = socket.send_to(&answer, client).await,
                     }
                 }
             });
@@ -73,41 +69,41 @@ impl NameServer {
     }
 
     /// Serves queries over TCP, each prefixed with its length (RFC 7766).
-    pub(crate) async fn answer_connections(self, listener: TcpListener) {
+    pub(crate) async fn serve_tcp(self, listener: TcpListener) {
         let mut open = JoinSet::new();
         loop {
             let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(REST).await;
+                tokio::time::sleep(ERROR_PAUSE).await;
                 continue;
             };
-            has_room(&mut open).await;
+            wait_for_capacity(&mut open).await;
             let server = self.clone();
             open.spawn(async move {
                 // The end of input is also reported as an error.
-                server.answer_connection(stream).await.ok();
+                server.serve_connection(stream).await.ok();
             });
         }
     }
 
-    async fn answer_connection(&self, mut stream: TcpStream) -> io::Result<()> {
+    async fn serve_connection(&self, mut stream: TcpStream) -> io::Result<()> {
         loop {
             let length = tokio::time::timeout(IDLE, stream.read_u16()).await??;
-            let mut question = vec![0; usize::from(length).min(QUESTION_BYTES)];
-            tokio::time::timeout(IDLE, stream.read_exact(&mut question)).await??;
-            let Some(answer) = self.answer(&question, Transport::Connection).await else { return Ok(()) };
+            let mut request = vec![0; usize::from(length).min(QUERY_BYTES)];
+            tokio::time::timeout(IDLE, stream.read_exact(&mut request)).await??;
+            let Some(answer) = self.answer(&request, Transport::Connection).await else { return Ok(()) };
             let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
             stream.write_all(&[&length.to_be_bytes(), &answer[..]].concat()).await?;
         }
     }
 
-    async fn answer(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        answer(question, transport, |query| self.out.records(&self.pod, query)).await
+    async fn answer(&self, request: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        answer(request, transport, |query| self.out.records(&self.pod, query)).await
     }
 }
 
-async fn has_room(tasks: &mut JoinSet<()>) {
+async fn wait_for_capacity(tasks: &mut JoinSet<()>) {
     while tasks.try_join_next().is_some() {}
-    if tasks.len() >= AT_A_TIME {
+    if tasks.len() >= MAX_CONCURRENT {
         tasks.join_next().await;
     }
 }
@@ -129,7 +125,7 @@ impl OutboundProxy {
             return Answer::no_such_name();
         }
         for _ in 0..MAX_ALIASES {
-            let mut found = match self.known(pod, &name, kind) {
+            let mut found = match self.local_records(pod, &name, kind) {
                 Records::Answer(answer) if answer.records.is_empty() && zone().zone_of(&name) => {
                     Answer { soa: Some(Box::new(soa())), ..answer }
                 }
@@ -154,7 +150,7 @@ impl OutboundProxy {
         Answer::no_such_name()
     }
 
-    fn known(&self, pod: &PodIdentity, name: &Name, kind: RecordType) -> Records {
+    fn local_records(&self, pod: &PodIdentity, name: &Name, kind: RecordType) -> Records {
         let (routes, text) = (self.path.routes(), name.to_ascii().to_ascii_lowercase());
         let addresses = |addrs: Vec<IpAddr>| Records::Answer(addresses(name, kind, addrs));
         if is_localhost(&text) {

@@ -42,7 +42,7 @@ impl OutboundProxy {
                 Destination::Pod(endpoint) => out.connect_pod(endpoint, peer).await,
                 Destination::Outside { host, port } => {
                     let far = EgressClient::connect(&host, port).await?;
-                    Ok(passed_on(far.into(), ()))
+                    Ok(relayed(far.into(), ()))
                 }
             }
         })
@@ -60,7 +60,7 @@ impl OutboundProxy {
             return Ok(self.served(Target::Service(to), peer, CancellationToken::new()));
         }
         match splice::connect(&self.path, &route, peer).await {
-            Backend::Socket(far, in_flight) => Ok(passed_on(far, in_flight)),
+            Backend::Socket(far, in_flight) => Ok(relayed(far, in_flight)),
             Backend::Handler => Ok(self.served(Target::Service(to), peer, CancellationToken::new())),
             Backend::NotWoken(why) => Err(refused(to, why)),
             Backend::Denied(denied) => Err(refused(to, denied.to_string())),
@@ -91,7 +91,7 @@ impl OutboundProxy {
             Err(ConnectError::HttpOnly) => {
                 Ok(self.served(Target::Pod(endpoint), peer, CancellationToken::new()))
             }
-            Ok(far) => Ok(passed_on(far, in_flight)),
+            Ok(far) => Ok(relayed(far, in_flight)),
             Err(error) => {
                 Err(OutboundError::Connect { host: endpoint.addr.to_string(), source: error.into() })
             }
@@ -108,7 +108,7 @@ impl OutboundProxy {
 }
 
 /// Relays the bytes, and keeps `held` alive until that ends.
-fn passed_on(far: Stream, held: impl Send + 'static) -> Connected {
+fn relayed(far: Stream, held: impl Send + 'static) -> Connected {
     Box::new(move |near| {
         Box::pin(async move {
             if let Err(error) = tcp_relay::pass(near, far).await {

@@ -42,19 +42,19 @@ enum UdpTarget {
     /// A pod: the owner of the address, or an endpoint of the Service that has it.
     Pod(SocketAddr, Locality),
     /// Nothing currently receives datagrams there.
-    Nobody,
+    NoReceiver,
     /// An external address.
     Outside,
 }
 
 impl DataPath {
     /// Picks the destination. `last` is the client's previous pod: the hash alone would move some clients to a new pod.
-    fn taker(&self, client: SocketAddr, at: SocketAddr, last: Option<SocketAddr>) -> UdpTarget {
+    fn udp_target(&self, client: SocketAddr, at: SocketAddr, last: Option<SocketAddr>) -> UdpTarget {
         let routes = self.routes();
         let takes = |addr: SocketAddr, place| place != Locality::Here || self.takes_datagrams(addr);
-        if let Some((takers, port)) = routes.takers(at) {
+        if let Some((udp_backends, port)) = routes.udp_backends(at) {
             let state = |index: usize| {
-                let (addr, place) = takers[index];
+                let (addr, place) = udp_backends[index];
                 match takes(addr, place) {
                     true if self.is_node_down(addr, place) => balance::State::Ejected(0),
                     true => balance::State::Fit(0),
@@ -66,15 +66,18 @@ impl DataPath {
                 Affinity::ClientIp(idle) => self.sessions.number(&port.service, client.ip(), idle),
             };
             let client = (client.ip(), session);
-            let by_hash = || balance::by_client(takers.len(), client, |index| takers[index].0, state);
-            let kept = takers.iter().position(|&(addr, place)| Some(addr) == last && takes(addr, place));
+            let by_hash =
+                || balance::by_client(udp_backends.len(), client, |index| udp_backends[index].0, state);
+            let kept =
+                udp_backends.iter().position(|&(addr, place)| Some(addr) == last && takes(addr, place));
             let chosen = kept.or_else(by_hash);
-            return chosen
-                .map_or(UdpTarget::Nobody, |index| UdpTarget::Pod(takers[index].0, takers[index].1));
+            return chosen.map_or(UdpTarget::NoReceiver, |index| {
+                UdpTarget::Pod(udp_backends[index].0, udp_backends[index].1)
+            });
         }
-        match routes.taker(at).or_else(|| self.place_of(at.ip())) {
+        match routes.udp_locality(at).or_else(|| self.place_of(at.ip())) {
             Some(place) if takes(at, place) => UdpTarget::Pod(at, place),
-            Some(_) => UdpTarget::Nobody,
+            Some(_) => UdpTarget::NoReceiver,
             None => UdpTarget::Outside,
         }
     }
@@ -87,7 +90,7 @@ impl DataPath {
         endpoint: (SocketAddr, Locality),
     ) -> io::Result<()> {
         let routes = self.routes();
-        let service = routes.takers(at).map(|(_, port)| &*port.service);
+        let service = routes.udp_backends(at).map(|(_, port)| &*port.service);
         let caller = Caller { addr: client.to_canonical() }.into();
         self.permit(caller, endpoint, service, isopod_node_policy::Protocol::Udp).map_err(io::Error::other)
     }
@@ -104,7 +107,7 @@ impl OutboundProxy {
     ) -> Result<SocketAddr, OutboundError> {
         let to = from.meant(to);
         let failed = |error: io::Error| OutboundError::Connect { host: to.to_string(), source: error.into() };
-        match self.path.taker(SocketAddr::new(from.addr, port), to, last) {
+        match self.path.udp_target(SocketAddr::new(from.addr, port), to, last) {
             UdpTarget::Pod(addr, place) => {
                 self.path.permit_datagrams(from.addr, to, (addr, place)).map_err(failed)?;
                 let is_direct = match place {
@@ -119,7 +122,7 @@ impl OutboundProxy {
                 }
                 self.relays.to(from.addr, to, to_service(&self.path, to, None)).map_err(failed)
             }
-            UdpTarget::Nobody => {
+            UdpTarget::NoReceiver => {
                 let source = "nothing is receiving datagrams at that address".into();
                 Err(OutboundError::Connect { host: to.to_string(), source })
             }
@@ -133,7 +136,7 @@ impl OutboundProxy {
                     };
                     Box::pin(async move { Ok(connected(None, to).await?.into()) })
                 };
-                self.doors.to(from.addr, to, open).map_err(failed)
+                self.egress_relays.to(from.addr, to, open).map_err(failed)
             }
         }
     }
@@ -181,7 +184,7 @@ impl Relays {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .get(&(pod, to))
-            .is_some_and(|door| door.at == at)
+            .is_some_and(|relay| relay.at == at)
     }
 
     fn to(
@@ -191,18 +194,18 @@ impl Relays {
         session: impl Fn(SocketAddr) -> OpenUpstream<Upstream> + Send + 'static,
     ) -> io::Result<SocketAddr> {
         let Relays { per_node, per_pod, what, .. } = *self;
-        let mut doors = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(door) = doors.get_mut(&(pod, to)) {
-            door.used.send_replace(Instant::now());
-            return Ok(door.at);
+        let mut by_destination = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(relay) = by_destination.get_mut(&(pod, to)) {
+            relay.used.send_replace(Instant::now());
+            return Ok(relay.at);
         }
-        doors.retain(|_, door| door.used.borrow().elapsed() < IDLE);
-        if doors.keys().filter(|(of, _)| *of == pod).count() >= per_pod {
+        by_destination.retain(|_, relay| relay.used.borrow().elapsed() < IDLE);
+        if by_destination.keys().filter(|(of, _)| *of == pod).count() >= per_pod {
             return Err(io::Error::other(format!(
                 "the pod has reached its limit of sending datagrams to {per_pod} {what}"
             )));
         }
-        if doors.len() >= per_node {
+        if by_destination.len() >= per_node {
             return Err(io::Error::other(format!(
                 "this node's pods have reached their limit of sending datagrams to {per_node} {what}"
             )));
@@ -220,7 +223,7 @@ impl Relays {
         };
         let carry = carry_on(near, None, open, move || _ = sent.send_replace(Instant::now()));
         let carry = AbortOnDropHandle::new(tokio::spawn(carry));
-        doors.insert((pod, to), Relay { at, used, _carry: carry });
+        by_destination.insert((pod, to), Relay { at, used, _carry: carry });
         Ok(at)
     }
 }
@@ -245,12 +248,12 @@ pub(crate) fn to_service(
         let client = SocketAddr::new(pod.unwrap_or(client.ip()), client.port());
         let path = Arc::clone(&path);
         Box::pin(async move {
-            match path.taker(client, at, None) {
+            match path.udp_target(client, at, None) {
                 UdpTarget::Pod(to, place) => {
                     path.permit_datagrams(client.ip(), at, (to, place))?;
                     path.open_datagrams(to, place, Caller { addr: client.ip() }.into()).await
                 }
-                UdpTarget::Nobody | UdpTarget::Outside => {
+                UdpTarget::NoReceiver | UdpTarget::Outside => {
                     Err(io::Error::other("no pod is receiving datagrams"))
                 }
             }
@@ -288,16 +291,18 @@ impl DatagramListeners {
 
     fn follow(&self, all: &mut Open) {
         let routes = Arc::clone(&self.path.routes());
-        all.retain(|addr, _| routes.takers(*addr).is_some());
+        all.retain(|addr, _| routes.udp_backends(*addr).is_some());
         for (addr, port, _) in routes.datagrams() {
             let before = all.get(&addr);
             if before.is_some_and(Option::is_some) {
                 continue;
             }
-            let opened = match ListenerPermit::take().and_then(|seat| Ok((seat, open(addr, self.sharing)?))) {
-                Ok((seat, socket)) => {
+            let opened = match ListenerPermit::take()
+                .and_then(|fd_permit| Ok((fd_permit, open(addr, self.sharing)?)))
+            {
+                Ok((fd_permit, socket)) => {
                     let carry = carry(socket, to_service(&self.path, addr, None));
-                    Some((AbortOnDropHandle::new(tokio::spawn(carry)), seat))
+                    Some((AbortOnDropHandle::new(tokio::spawn(carry)), fd_permit))
                 }
                 Err(error) => {
                     if before.is_none() {

@@ -42,22 +42,22 @@ impl Default for Guests {
 impl PodListeners {
     /// Opens the ports on which guests currently listen, and closes the others. A port that a Docker container has
     /// bound is skipped.
-    pub(super) async fn lead_to_guests(&self, house: &mut PodNetwork) {
+    pub(super) async fn open_guest_ports(&self, pod_ns: &mut PodNetwork) {
         let local = &self.out.path.local;
-        for (at, guest) in missing(&mut house.guests.connections, local.listening_at(house.pod.addr)) {
-            let Ok(listener) = house.network.listen(at).await else { continue };
+        for (at, guest) in missing(&mut pod_ns.guests.connections, local.listening_at(pod_ns.pod.addr)) {
+            let Ok(listener) = pod_ns.network.listen(at).await else { continue };
             let guard =
-                self.accept(house, &house.guests.room, listener, move |path, _, near, _, _| async move {
+                self.accept(pod_ns, &pod_ns.guests.room, listener, move |path, _, near, _, _| async move {
                     if let Err(error) = pass(&path.local, near, guest).await {
                         tracing::debug!(%guest, %error, "connection to a guest in the same pod failed");
                     }
                 });
-            house.guests.connections.insert(at, guard);
+            pod_ns.guests.connections.insert(at, guard);
         }
-        for (at, guest) in missing(&mut house.guests.datagrams, local.guests_taking_at(house.pod.addr)) {
-            let Ok(socket) = house.network.datagrams(at).await else { continue };
+        for (at, guest) in missing(&mut pod_ns.guests.datagrams, local.guests_taking_at(pod_ns.pod.addr)) {
+            let Ok(socket) = pod_ns.network.datagrams(at).await else { continue };
             let carry = carry(socket, move |_| Box::pin(connected(Some(guest.ip()), guest)));
-            house.guests.datagrams.insert(at, AbortOnDropHandle::new(tokio::spawn(carry)));
+            pod_ns.guests.datagrams.insert(at, AbortOnDropHandle::new(tokio::spawn(carry)));
         }
     }
 }

@@ -61,7 +61,7 @@ async fn cluster(protocol: &str) -> (Cluster, u16, AbortOnDropHandle<()>) {
 async fn ask(cluster: &Cluster, host: &str, body: Body) -> (Bytes, Option<HeaderMap>) {
     let request = Request::get(format!("http://{host}/")).header("host", host).body(body).unwrap();
     let sent = cluster.handle.outbound().send(&cluster.identity(9), request);
-    let response = tokio::time::timeout(PATIENCE, sent).await.expect("an answer comes").unwrap();
+    let response = tokio::time::timeout(TIMEOUT, sent).await.expect("an answer comes").unwrap();
     let all = response.into_body().collect().await.unwrap();
     let trailers = all.trailers().cloned();
     (all.to_bytes(), trailers)

@@ -6,7 +6,7 @@ use tokio::net::UdpSocket;
 use super::*;
 
 /// A pod that replies to each datagram with its name and the sender's address.
-async fn taker(
+async fn udp_pod(
     cluster: &Cluster,
     last: u8,
 ) -> (SocketAddr, isopod_node_net::local::Receiving, JoinHandle<()>) {
@@ -24,12 +24,12 @@ async fn taker(
 }
 
 /// A Service whose pods each receive datagrams on their own port.
-fn serve(cluster: &Cluster, at: SocketAddr, takers: &[SocketAddr]) {
+fn serve(cluster: &Cluster, at: SocketAddr, udp_backends: &[SocketAddr]) {
     let port = json!([{"port": at.port(), "protocol": "UDP"}]);
     cluster
         .apply(service_of_spec("web", json!({"clusterIP": at.ip(), "clusterIPs": [at.ip()], "ports": port})));
-    for (index, taker) in takers.iter().enumerate() {
-        let mut slice = slice("web", taker.port(), vec![here(taker.ip())]);
+    for (index, udp_pod) in udp_backends.iter().enumerate() {
+        let mut slice = slice("web", udp_pod.port(), vec![here(udp_pod.ip())]);
         slice.metadata.name = Some(format!("web-{index}"));
         slice.ports.iter_mut().flatten().for_each(|port| port.protocol = Some("UDP".into()));
         cluster.slices.send(Event::Apply(slice)).unwrap();
@@ -49,14 +49,14 @@ async fn ask(socket: &UdpSocket, at: SocketAddr) -> String {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, answered).await.expect("an answer comes")
+    tokio::time::timeout(TIMEOUT, answered).await.expect("an answer comes")
 }
 
 #[tokio::test]
 async fn a_client_of_this_machine_keeps_its_pod_until_that_is_gone() {
     let cluster = Cluster::start().await;
-    let (one, first_takes, _one) = taker(&cluster, 1).await;
-    let (other, second_takes, _other) = taker(&cluster, 2).await;
+    let (one, first_takes, _one) = udp_pod(&cluster, 1).await;
+    let (other, second_takes, _other) = udp_pod(&cluster, 2).await;
     let at = cluster.service_addr(1);
     serve(&cluster, at, &[one, other]);
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -77,9 +77,9 @@ async fn a_client_of_this_machine_keeps_its_pod_until_that_is_gone() {
 }
 
 #[tokio::test]
-async fn a_pod_is_told_who_takes_its_datagrams() {
+async fn a_pod_gets_the_address_that_receives_its_datagrams() {
     let cluster = Cluster::start().await;
-    let (addr, taking, _task) = taker(&cluster, 1).await;
+    let (addr, taking, _task) = udp_pod(&cluster, 1).await;
     let at = cluster.service_addr(1);
     serve(&cluster, at, &[addr]);
     let (outbound, pod) = (cluster.handle.outbound(), cluster.identity(2));
@@ -98,8 +98,8 @@ async fn a_pod_is_told_who_takes_its_datagrams() {
 #[tokio::test]
 async fn a_socket_keeps_the_pod_that_it_had_when_the_hash_names_another() {
     let cluster = Cluster::start().await;
-    let (one, first_takes, _one) = taker(&cluster, 1).await;
-    let (other, _second_takes, _other) = taker(&cluster, 2).await;
+    let (one, first_takes, _one) = udp_pod(&cluster, 1).await;
+    let (other, _second_takes, _other) = udp_pod(&cluster, 2).await;
     let at = cluster.service_addr(1);
     serve(&cluster, at, &[one, other]);
     let (outbound, pod) = (cluster.handle.outbound(), cluster.identity(3));
@@ -108,8 +108,8 @@ async fn a_socket_keeps_the_pod_that_it_had_when_the_hash_names_another() {
     eventually("the Service leads to both", || port_for(one).and(port_for(other)).is_some()).await;
     let port = port_for(other).unwrap();
     assert_eq!(leads(port, Some(one)), Some(one));
-    let (stranger, _third_takes, _stranger) = taker(&cluster, 4).await;
-    assert_eq!(leads(port, Some(stranger)), Some(other));
+    let (unlisted, _third_takes, _unlisted) = udp_pod(&cluster, 4).await;
+    assert_eq!(leads(port, Some(unlisted)), Some(other));
     drop(first_takes);
     assert_eq!(leads(port, Some(one)), Some(other));
 }
@@ -131,13 +131,13 @@ async fn a_host_outside_is_reached_where_a_rule_allows_it() {
     });
     let (outbound, pod) = (cluster.handle.outbound(), cluster.identity(2));
     let socket = UdpSocket::bind((pod.addr, 0)).await.unwrap();
-    let door = outbound.datagram(&pod, 9, to, None).unwrap();
-    assert_eq!(ask(&socket, door).await, "here");
-    assert_eq!(outbound.datagram(&pod, 9, to, None).unwrap(), door);
+    let relay = outbound.datagram(&pod, 9, to, None).unwrap();
+    assert_eq!(ask(&socket, relay).await, "here");
+    assert_eq!(outbound.datagram(&pod, 9, to, None).unwrap(), relay);
     // Only the pod may use the relay.
     let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    other.send_to(b"?", door).await.unwrap();
-    assert_eq!(ask(&socket, door).await, "here");
+    other.send_to(b"?", relay).await.unwrap();
+    assert_eq!(ask(&socket, relay).await, "here");
     assert!(other.try_recv(&mut [0; 8]).is_err());
     answers.abort();
 }

@@ -94,7 +94,7 @@ async fn host_of_an_absolute_uri_wins_over_the_header() {
 }
 
 #[tokio::test]
-async fn empty_cluster_and_missing_host_are_told_apart() {
+async fn empty_cluster_and_missing_host_are_distinguished() {
     let cluster = Cluster::start().await;
     let text = "no service has the host web.shop.localhost. There are no services yet.\n";
     assert_eq!(ask(&cluster, "web.shop.localhost").await, (StatusCode::NOT_FOUND, text.to_owned()));

@@ -24,7 +24,7 @@ async fn exchange(addr: SocketAddr, sent: &str) -> String {
     // The proxy may respond and close before it has read everything.
     let _ = stream.write_all(sent.as_bytes()).await;
     let mut received = Vec::new();
-    let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut received)).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut received)).await;
     let _ = read.expect("the connection closes");
     String::from_utf8_lossy(&received).into_owned()
 }
@@ -84,7 +84,7 @@ async fn http2_without_tls_is_served_on_the_same_port() {
 async fn keep_alive(addr: SocketAddr) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n").await.ok()?;
-    let read = tokio::time::timeout(PATIENCE, stream.read(&mut [0; 4096])).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read(&mut [0; 4096])).await;
     read.expect("it is answered or closed").is_ok_and(|bytes| bytes > 0).then_some(stream)
 }
 
@@ -118,6 +118,6 @@ async fn a_request_whose_body_stalls_is_ended() {
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(61)).await;
     tokio::time::resume();
-    let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     assert!(read.is_ok(), "the connection is still open");
 }

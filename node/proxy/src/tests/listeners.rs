@@ -102,7 +102,7 @@ async fn taken_ingress_address_is_an_error_at_once() {
 }
 
 #[tokio::test]
-async fn nodes_of_one_host_share_service_addresses_if_told_to() {
+async fn nodes_of_one_host_share_service_addresses_if_configured() {
     let share = |config: &mut Config| config.sharing = Sharing::WithOtherNodes;
     let (one, two) = (Cluster::start_with(share).await, Cluster::start_with(share).await);
     let addr = one.service_addr(1);

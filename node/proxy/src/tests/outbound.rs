@@ -186,7 +186,7 @@ async fn a_connection_to_a_pod_ends_with_that_pod() {
     drop(web);
     let _next = cluster.register(1, 8080, named("another"));
     let mut rest = String::new();
-    let closed = tokio::time::timeout(PATIENCE, socket.read_to_string(&mut rest)).await;
+    let closed = tokio::time::timeout(TIMEOUT, socket.read_to_string(&mut rest)).await;
     closed.expect("the connection is closed").unwrap();
     assert!(rest.contains("web"), "{rest}");
     carried.await.unwrap();

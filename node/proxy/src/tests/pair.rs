@@ -54,7 +54,7 @@ impl SocketPod {
 }
 
 pub(super) async fn soon<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work).await.expect("timed out")
+    tokio::time::timeout(TIMEOUT, work).await.expect("timed out")
 }
 
 impl Cluster {

@@ -137,7 +137,7 @@ impl Receiver {
         stream: RecvStream,
         respond: &mut Respond,
     ) -> Result<(), Refusal> {
-        if endpoint.answers_in_process() {
+        if endpoint.has_local_handler() {
             return Err(Refusal::HttpOnly);
         }
         // If the pod does not listen on the port, another program on this machine might.
