@@ -152,16 +152,16 @@ impl NetNs {
         self: &Arc<Self>,
         open: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (answer, opened) = oneshot::channel();
+        let (result_sender, opened) = oneshot::channel();
         let namespace = Arc::clone(self);
         let job: Job = Box::new(move || {
             let entered = move_into_link_name_space(namespace.file.as_fd(), Some(LinkNameSpaceType::Network));
             // The caller may have been cancelled.
-            answer.send(entered.map_err(io::Error::from).and_then(|()| open())).ok();
+            result_sender.send(entered.map_err(io::Error::from).and_then(|()| open())).ok();
         });
         // Blocking is harmless: a full queue drains in microseconds.
         let gone = |_| io::Error::other("the network namespace thread has exited");
-        doorman()?.send(job).map_err(gone)?;
+        namespace_thread()?.send(job).map_err(gone)?;
         opened.await.map_err(io::Error::other)?
     }
 }
@@ -187,9 +187,9 @@ pub const NAME_SERVER: &str = "127.0.0.53";
 
 /// The job queue of the thread that enters namespaces. The thread lives as long as the process, because it must never
 /// do anything else.
-fn doorman() -> io::Result<&'static mpsc::SyncSender<Job>> {
-    static DOORMAN: OnceLock<mpsc::SyncSender<Job>> = OnceLock::new();
-    if let Some(known) = DOORMAN.get() {
+fn namespace_thread() -> io::Result<&'static mpsc::SyncSender<Job>> {
+    static JOBS: OnceLock<mpsc::SyncSender<Job>> = OnceLock::new();
+    if let Some(known) = JOBS.get() {
         return Ok(known);
     }
     let (sender, jobs) = mpsc::sync_channel::<Job>(QUEUE);
@@ -198,7 +198,7 @@ fn doorman() -> io::Result<&'static mpsc::SyncSender<Job>> {
             job();
         }
     })?;
-    Ok(DOORMAN.get_or_init(|| sender))
+    Ok(JOBS.get_or_init(|| sender))
 }
 
 #[cfg(test)]
@@ -233,15 +233,15 @@ mod tests {
     }
 
     /// Connects to `to` in the namespace and returns the listener's reply.
-    async fn told(network: &Arc<NetNs>, to: &str) -> io::Result<String> {
+    async fn reply(network: &Arc<NetNs>, to: &str) -> io::Result<String> {
         let mut stream = network.connect(to.parse().unwrap(), None).await?;
-        let mut told = String::new();
-        stream.read_to_string(&mut told).await?;
-        Ok(told)
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).await?;
+        Ok(reply)
     }
 
     /// Replies to each client with its source and destination addresses.
-    async fn tell(name: &'static str, listener: Arc<TcpListener>) {
+    async fn reply_with_addresses(name: &'static str, listener: Arc<TcpListener>) {
         while let Ok((mut stream, from)) = listener.accept().await {
             let text = format!("{name}: {} to {}", from.ip(), stream.local_addr().unwrap());
             stream.write_all(text.as_bytes()).await.unwrap();
@@ -264,7 +264,7 @@ mod tests {
         network.route_all_locally(own).await.unwrap();
         let listeners = [("program", program), ("service", service.clone()), ("others", others)];
         let _tasks = listeners.map(|(name, listener)| {
-            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(tell(name, listener)))
+            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(reply_with_addresses(name, listener)))
         });
         let table = [
             ("127.0.0.1:80", "program: 127.0.0.1 to 127.0.0.1:80"),
@@ -275,7 +275,7 @@ mod tests {
             ("192.0.2.7:443", "others: 127.42.0.7 to 192.0.2.7:443"),
         ];
         for (to, expected) in table {
-            assert_eq!(told(&network, to).await.ok().as_deref(), Some(expected), "{to}");
+            assert_eq!(reply(&network, to).await.ok().as_deref(), Some(expected), "{to}");
         }
         let datagrams = network.datagrams(any).await.unwrap();
         steering.lead_other_datagrams(&datagrams).unwrap();
@@ -284,18 +284,18 @@ mod tests {
         assert_eq!(datagrams.recv_from(&mut [0; 8]).await.unwrap(), (5, client.local_addr().unwrap()));
         let refused = |to| {
             let network = network.clone();
-            async move { told(&network, to).await.unwrap_err().kind() }
+            async move { reply(&network, to).await.unwrap_err().kind() }
         };
         assert_eq!(refused("127.43.0.10:80").await, io::ErrorKind::ConnectionRefused);
         // The pod's own loopback address, where nothing listens.
         assert_eq!(refused("127.0.0.1:81").await, io::ErrorKind::ConnectionRefused);
         let any_port = |address: &str| address.parse::<Ipv4Addr>().unwrap();
         steering.lead_all(any_port("127.42.0.9"), &service).unwrap();
-        assert_eq!(told(&network, "127.42.0.9:99").await.unwrap(), "service: 127.42.0.7 to 127.42.0.9:99");
+        assert_eq!(reply(&network, "127.42.0.9:99").await.unwrap(), "service: 127.42.0.7 to 127.42.0.9:99");
         steering.forget(any_port("127.42.0.9"));
-        assert_eq!(told(&network, "127.42.0.9:99").await.unwrap(), "others: 127.42.0.7 to 127.42.0.9:99");
+        assert_eq!(reply(&network, "127.42.0.9:99").await.unwrap(), "others: 127.42.0.7 to 127.42.0.9:99");
         steering.admit("127.43.0.10:80".parse().unwrap());
-        assert_eq!(told(&network, "127.43.0.10:80").await.unwrap(), "others: 127.42.0.7 to 127.43.0.10:80");
+        assert_eq!(reply(&network, "127.43.0.10:80").await.unwrap(), "others: 127.42.0.7 to 127.43.0.10:80");
     }
 
     #[test]
@@ -325,9 +325,9 @@ mod tests {
             client.send(b"there").await.unwrap();
             let (_, from) = program.recv_from(&mut [0; 8]).await.unwrap();
             program.send_to(b"back", from).await.unwrap();
-            let mut answer = [0; 8];
-            let answer = tokio::time::timeout(std::time::Duration::from_secs(20), client.recv(&mut answer));
-            assert_eq!(answer.await.expect("an answer").unwrap(), 4, "{source:?}");
+            let mut reply = [0; 8];
+            let reply = tokio::time::timeout(std::time::Duration::from_secs(20), client.recv(&mut reply));
+            assert_eq!(reply.await.expect("an answer").unwrap(), 4, "{source:?}");
         }
     }
 }

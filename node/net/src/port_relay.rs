@@ -18,7 +18,7 @@ use crate::{tcp_relay, udp_relay};
 /// Maximum concurrent connections per port; more wait in the accept queue.
 const CONNECTIONS: usize = 512;
 /// The pause after an accept error, such as running out of file descriptors.
-const REST: Duration = Duration::from_millis(50);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The retry interval for a port that is in use.
 const RETRY: Duration = Duration::from_millis(250);
 /// Retries are limited: a load balancer soon yields the port to a pod, and a program that owns the port should find it
@@ -82,8 +82,13 @@ fn guest_source(to: SocketAddr, client: IpAddr, node: IpAddr) -> IpAddr {
 
 impl PortRelay {
     /// Opens a host port that is relayed to the pod's address `to`. The traffic is counted for the pod.
-    pub fn open(at: SocketAddr, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) -> io::Result<Self> {
-        Self::open_for(Arc::new(|_| true), at, to, way, traffic)
+    pub fn open(
+        at: SocketAddr,
+        to: SocketAddr,
+        pod_network: PodNetwork,
+        traffic: Arc<Traffic>,
+    ) -> io::Result<Self> {
+        Self::open_for(Arc::new(|_| true), at, to, pod_network, traffic)
     }
 
     /// [`PortRelay::open`] for the clients that `admit` allows. Others are reset.
@@ -91,42 +96,47 @@ impl PortRelay {
         admit: Admit,
         at: SocketAddr,
         to: SocketAddr,
-        way: PodNetwork,
+        pod_network: PodNetwork,
         traffic: Arc<Traffic>,
     ) -> io::Result<Self> {
         let listener = bind(at, Sharing::Alone)?;
-        let task = AbortOnDropHandle::new(tokio::spawn(accept(listener, admit, to, way, traffic)));
+        let task = AbortOnDropHandle::new(tokio::spawn(accept(listener, admit, to, pod_network, traffic)));
         Ok(Self { _task: task, _taking: None })
     }
 
     /// As [`PortRelay::open`], for datagrams. The port is one that the pod declares, or a host port that maps to it.
-    pub fn take(at: &DatagramPort, to: SocketAddr, way: PodNetwork) -> io::Result<Self> {
-        Self::take_for(Arc::new(|_| true), at, to, way)
+    pub fn take(at: &DatagramPort, to: SocketAddr, pod_network: PodNetwork) -> io::Result<Self> {
+        Self::take_for(Arc::new(|_| true), at, to, pod_network)
     }
 
     /// [`PortRelay::take`] for the clients that `admit` allows when their session begins.
-    pub fn take_for(admit: Admit, at: &DatagramPort, to: SocketAddr, way: PodNetwork) -> io::Result<Self> {
+    pub fn take_for(
+        admit: Admit,
+        at: &DatagramPort,
+        to: SocketAddr,
+        pod_network: PodNetwork,
+    ) -> io::Result<Self> {
         let socket = std::net::UdpSocket::bind(at.addr())?;
         socket.set_nonblocking(true)?;
         let node = at.addr().ip();
         let carry = udp_relay::carry(UdpSocket::from_std(socket)?, move |client| {
-            let (way, is_allowed) = (way.clone(), admit(client.ip()));
+            let (pod_network, is_allowed) = (pod_network.clone(), admit(client.ip()));
             Box::pin(async move {
                 if !is_allowed {
                     return Err(io::ErrorKind::PermissionDenied.into());
                 }
-                way.datagrams(to, client.ip(), node).await
+                pod_network.datagrams(to, client.ip(), node).await
             })
         });
         Ok(Self { _task: AbortOnDropHandle::new(tokio::spawn(carry)), _taking: Some(at.taking()) })
     }
 
-    /// Calls `open`, and retries for a minute while the port is in use. The first failure is passed to `tell`.
+    /// Calls `open`, and retries for a minute while the port is in use. The first failure is passed to `on_error`.
     pub fn when_free(
         open: impl Fn() -> io::Result<Self> + Send + 'static,
-        tell: impl FnOnce(&io::Error),
+        on_error: impl FnOnce(&io::Error),
     ) -> Option<Self> {
-        match open().inspect_err(tell) {
+        match open().inspect_err(on_error) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             opened => return opened.ok(),
         }
@@ -142,7 +152,13 @@ impl PortRelay {
     }
 }
 
-async fn accept(listener: TcpListener, admit: Admit, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) {
+async fn accept(
+    listener: TcpListener,
+    admit: Admit,
+    to: SocketAddr,
+    pod_network: PodNetwork,
+    traffic: Arc<Traffic>,
+) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -153,23 +169,29 @@ async fn accept(listener: TcpListener, admit: Admit, to: SocketAddr, way: PodNet
         match listener.accept().await {
             Ok((stream, peer)) if !admit(peer.ip()) => Stream::from(stream).reset(),
             Ok((stream, peer)) => {
-                connections.spawn(carry(stream, peer.ip(), to, way.clone(), traffic.clone()));
+                connections.spawn(carry(stream, peer.ip(), to, pod_network.clone(), traffic.clone()));
             }
             Err(error) => {
                 tracing::debug!(%to, %error, "failed to accept connection");
-                tokio::time::sleep(REST).await;
+                tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
     }
 }
 
-async fn carry(client: TcpStream, from: IpAddr, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) {
-    let carried = async {
-        let pod = Stream::new(way.connect(to, from, client.local_addr()?.ip()).await?, Some(traffic));
+async fn carry(
+    client: TcpStream,
+    from: IpAddr,
+    to: SocketAddr,
+    pod_network: PodNetwork,
+    traffic: Arc<Traffic>,
+) {
+    let relayed = async {
+        let pod = Stream::new(pod_network.connect(to, from, client.local_addr()?.ip()).await?, Some(traffic));
         crate::limits::configure(&client)?;
         tcp_relay::pass(client.into(), pod).await
     };
-    if let Err(error) = carried.await {
+    if let Err(error) = relayed.await {
         tracing::debug!(%from, %to, %error, "connection to pod failed");
     }
 }
@@ -226,13 +248,13 @@ mod tests {
     async fn a_port_that_another_has_is_opened_when_it_is_let_go() {
         // A dedicated address, so that no other test takes the port in the meantime.
         let other = std::net::TcpListener::bind("127.5.0.77:0").unwrap();
-        let (at, mut told) = (other.local_addr().unwrap(), None);
+        let (at, mut reported) = (other.local_addr().unwrap(), None);
         let open = move || PortRelay::open(at, at, PodNetwork::Here(LocalPods::default()), Arc::default());
-        let _open = PortRelay::when_free(open, |error| told = Some(error.kind()));
-        assert_eq!(told, Some(io::ErrorKind::AddrInUse));
+        let _open = PortRelay::when_free(open, |error| reported = Some(error.kind()));
+        assert_eq!(reported, Some(io::ErrorKind::AddrInUse));
         drop(other);
         let opened = async {
-            let mut tries = tokio::time::interval(REST);
+            let mut tries = tokio::time::interval(ACCEPT_PAUSE);
             while TcpStream::connect(at).await.is_err() {
                 tries.tick().await;
             }

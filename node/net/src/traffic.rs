@@ -92,14 +92,14 @@ impl Traffic {
 
     /// Counts the bytes of a body that the pod receives or sends: immediately if its size is known, otherwise as they
     /// are read.
-    pub fn count(self: &Arc<Self>, body: Body, way: fn(&Traffic, u64)) -> Body {
+    pub fn count(self: &Arc<Self>, body: Body, direction: fn(&Traffic, u64)) -> Body {
         if let Some(bytes) = body.size_hint().exact() {
-            way(self, bytes);
+            direction(self, bytes);
             return body;
         }
         let traffic = Arc::clone(self);
         let counted = body.map_frame(move |frame| {
-            way(&traffic, frame.data_ref().map_or(0, |data| data.len() as u64));
+            direction(&traffic, frame.data_ref().map_or(0, |data| data.len() as u64));
             frame
         });
         counted.boxed_unsync()
@@ -159,9 +159,9 @@ impl Stream {
         }
     }
 
-    fn count(&self, way: fn(&Traffic, u64), bytes: usize) {
+    fn count(&self, direction: fn(&Traffic, u64), bytes: usize) {
         if let Some(pod) = &self.pod {
-            way(pod, bytes as u64);
+            direction(pod, bytes as u64);
         }
     }
 }

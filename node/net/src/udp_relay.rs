@@ -26,7 +26,7 @@ const IDLE_MS: u64 = if cfg!(test) { 500 } else { 60_000 };
 const SESSIONS: usize = 1024;
 /// Limits the sessions of the whole process, since each holds a file descriptor. At the limit, datagrams of new clients
 /// are dropped.
-static ROOM: Semaphore = Semaphore::const_new(4096);
+static SESSION_PERMITS: Semaphore = Semaphore::const_new(4096);
 /// The maximum size of a datagram.
 pub const LONGEST: usize = 65_535;
 /// The pause after a receive error that is not specific to one datagram.
@@ -113,13 +113,13 @@ pub async fn carry<F: Into<Upstream>>(near: UdpSocket, open: impl Fn(SocketAddr)
     carry_on(near, None, open, || ()).await;
 }
 
-/// As [`carry`], starting with `first`: an already received datagram and its sender. `carried` is called for each
+/// As [`carry`], starting with `first`: an already received datagram and its sender. `on_datagram` is called for each
 /// datagram from a client.
 pub async fn carry_on<F: Into<Upstream>>(
     near: UdpSocket,
     mut first: Option<(Vec<u8>, SocketAddr)>,
     open: impl Fn(SocketAddr) -> OpenUpstream<F>,
-    carried: impl Fn(),
+    on_datagram: impl Fn(),
 ) {
     let (near, start) = (Arc::new(near), Instant::now());
     let mut sessions: HashMap<SocketAddr, Session> = HashMap::new();
@@ -160,7 +160,7 @@ pub async fn carry_on<F: Into<Upstream>>(
         }
         let Some(session) = sessions.get(&client) else { continue };
         session.used.store(since(start), Ordering::Relaxed);
-        carried();
+        on_datagram();
         // The upstream may be gone; the next datagram opens a new session.
         if let Err(error) = session.far.send(&datagram).await {
             tracing::debug!(%client, %error, "failed to send datagram");
@@ -219,7 +219,7 @@ async fn begin(
 
 /// Counts one session against the limit of the process.
 pub fn reserve_session() -> io::Result<SemaphorePermit<'static>> {
-    ROOM.try_acquire().map_err(|_| io::Error::other("too many UDP sessions are open"))
+    SESSION_PERMITS.try_acquire().map_err(|_| io::Error::other("too many UDP sessions are open"))
 }
 
 /// The next datagram, or the error caused by an earlier send. Allocates only when a datagram is ready, because most

@@ -36,11 +36,11 @@ pub struct LocalPods {
 struct Shared {
     slots: RwLock<HashMap<SocketAddr, Weak<Slot>>>,
     /// Pods with their own network namespace. Lock it before `slots`.
-    housed: RwLock<PodNetNs>,
-    /// Incremented when `housed` changes, or the sockets on which guests of those pods listen.
-    houses: watch::Sender<u64>,
-    /// The value of `houses` up to which the proxy has opened the required sockets in those namespaces.
-    furnished: watch::Sender<u64>,
+    namespaces: RwLock<PodNetNs>,
+    /// Incremented when `namespaces` changes, or the sockets on which guests of those pods listen.
+    netns_version: watch::Sender<u64>,
+    /// The value of `netns_version` up to which the proxy has opened the required sockets in those namespaces.
+    netns_version_applied: watch::Sender<u64>,
     /// The uid of the pod that holds each address, and a token that is cancelled when the address is released.
     leases: RwLock<HashMap<IpAddr, (Arc<str>, CancellationToken)>>,
     /// Pods on the host's network.
@@ -58,7 +58,7 @@ pub struct Slot {
     addr: SocketAddr,
     registered: ArcSwapOption<Registered>,
     /// Whether the pod has its own network namespace, in which it may serve this address.
-    housed: AtomicBool,
+    has_netns: AtomicBool,
     /// Whether a container of this process has reserved the address for its own socket, and whether it is listening
     /// now.
     is_claimed: AtomicBool,
@@ -104,7 +104,7 @@ impl LocalPods {
         let registered = Arc::new(Registered { pod, handler, ended: CancellationToken::new() });
         slot.registered.store(Some(Arc::clone(&registered)));
         self.shared.mark(slot.addr);
-        self.shared.refurnish(slot.addr.ip());
+        self.shared.notify_netns_changed(slot.addr.ip());
         Registration { slot, registered, shared: Arc::clone(&self.shared) }
     }
 
@@ -139,7 +139,7 @@ impl LocalPods {
 
     /// The slot of this address, whether or not a handler is registered.
     pub fn slot(&self, addr: SocketAddr) -> Arc<Slot> {
-        let housed = self.shared.housed();
+        let namespaces = self.shared.namespaces();
         let mut slots = self.shared.slots.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(slot) = slots.get(&addr).and_then(Weak::upgrade) {
             return slot;
@@ -148,7 +148,7 @@ impl LocalPods {
         let slot = Arc::new(Slot {
             addr,
             registered: ArcSwapOption::empty(),
-            housed: AtomicBool::new(housed.contains_key(&addr.ip())),
+            has_netns: AtomicBool::new(namespaces.contains_key(&addr.ip())),
             is_claimed: AtomicBool::new(false),
             is_listening: AtomicBool::new(false),
             is_opened: AtomicBool::new(false),
@@ -161,35 +161,35 @@ impl LocalPods {
     /// Registers the pod's network namespace. Its ports that have no registered handler are then reached in `network`.
     pub fn house(&self, pod: PodIdentity, network: Arc<NetNs>) -> NetNsGuard {
         let addr = pod.addr;
-        self.shared.set_housed(addr, Some((Arc::new(pod), network.clone())));
+        self.shared.set_namespace(addr, Some((Arc::new(pod), network.clone())));
         NetNsGuard { addr, network, shared: Arc::clone(&self.shared) }
     }
 
     /// The network namespace of the pod with this address, if it has its own.
     pub fn network(&self, addr: IpAddr) -> Option<Arc<NetNs>> {
-        self.shared.housed().get(&addr).map(|(_, network)| Arc::clone(network))
+        self.shared.namespaces().get(&addr).map(|(_, network)| Arc::clone(network))
     }
 
     /// All pods with their own network namespace.
     pub fn networks(&self) -> Vec<(Arc<PodIdentity>, Arc<NetNs>)> {
-        self.shared.housed().values().cloned().collect()
+        self.shared.namespaces().values().cloned().collect()
     }
 
     /// Notifies when the namespaces, or the sockets required in them, change.
     pub fn houses(&self) -> watch::Receiver<u64> {
-        self.shared.houses.subscribe()
+        self.shared.netns_version.subscribe()
     }
 
     /// Records that the proxy has processed [`houses`](Self::houses) up to this value.
     pub fn set_furnished(&self, up_to: u64) {
-        self.shared.furnished.send_replace(up_to);
+        self.shared.netns_version_applied.send_replace(up_to);
     }
 
     /// Returns when the proxy has processed all namespace changes so far.
     pub async fn furnished(&self) {
-        let now = *self.shared.houses.borrow();
+        let now = *self.shared.netns_version.borrow();
         // Cannot fail: `self` holds the sender.
-        let _ = self.shared.furnished.subscribe().wait_for(|up_to| *up_to >= now).await;
+        let _ = self.shared.netns_version_applied.subscribe().wait_for(|up_to| *up_to >= now).await;
     }
 
     /// The traffic counters of the pod with this address. They exist until the address is [released](Self::release).
@@ -274,32 +274,32 @@ impl Shared {
         self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&addr).and_then(Weak::upgrade)
     }
 
-    fn housed(&self) -> std::sync::RwLockReadGuard<'_, PodNetNs> {
-        self.housed.read().unwrap_or_else(PoisonError::into_inner)
+    fn namespaces(&self) -> std::sync::RwLockReadGuard<'_, PodNetNs> {
+        self.namespaces.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set_housed(&self, addr: IpAddr, to: Option<(Arc<PodIdentity>, Arc<NetNs>)>) {
-        let mut housed = self.housed.write().unwrap_or_else(PoisonError::into_inner);
+    fn set_namespace(&self, addr: IpAddr, to: Option<(Arc<PodIdentity>, Arc<NetNs>)>) {
+        let mut namespaces = self.namespaces.write().unwrap_or_else(PoisonError::into_inner);
         let is = to.is_some();
         match to {
-            Some(to) => housed.insert(addr, to),
-            None => housed.remove(&addr),
+            Some(to) => namespaces.insert(addr, to),
+            None => namespaces.remove(&addr),
         };
         let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
         let of_pod = slots.iter().filter(|(at, _)| at.ip() == addr);
         let held: Vec<Arc<Slot>> = of_pod.filter_map(|(_, slot)| slot.upgrade()).collect();
         drop(slots);
         for slot in held {
-            slot.housed.store(is, Ordering::Release);
+            slot.has_netns.store(is, Ordering::Release);
         }
-        drop(housed);
-        self.houses.send_modify(|changes| *changes += 1);
+        drop(namespaces);
+        self.netns_version.send_modify(|changes| *changes += 1);
     }
 
     /// Notifies the proxy that the sockets required in this pod's network namespace have changed, if it has one.
-    fn refurnish(&self, addr: IpAddr) {
-        if self.housed().contains_key(&addr) {
-            self.houses.send_modify(|changes| *changes += 1);
+    fn notify_netns_changed(&self, addr: IpAddr) {
+        if self.namespaces().contains_key(&addr) {
+            self.netns_version.send_modify(|changes| *changes += 1);
         }
     }
 
@@ -316,7 +316,7 @@ impl Slot {
 
     /// Whether the pod has its own network namespace, which serves the address if no handler is registered.
     pub fn is_housed(&self) -> bool {
-        self.housed.load(Ordering::Acquire)
+        self.has_netns.load(Ordering::Acquire)
     }
 
     /// Whether a handler is registered at this address.
@@ -387,10 +387,10 @@ impl fmt::Debug for NetNsGuard {
 
 impl Drop for NetNsGuard {
     fn drop(&mut self) {
-        let now = self.shared.housed().get(&self.addr).map(|(_, network)| Arc::clone(network));
+        let now = self.shared.namespaces().get(&self.addr).map(|(_, network)| Arc::clone(network));
         // Do not remove a newer namespace.
         if now.is_some_and(|now| Arc::ptr_eq(&now, &self.network)) {
-            self.shared.set_housed(self.addr, None);
+            self.shared.set_namespace(self.addr, None);
         }
     }
 }
@@ -406,7 +406,7 @@ impl Drop for Registration {
         self.slot.registered.compare_and_swap(&self.registered, None);
         self.registered.ended.cancel();
         self.shared.mark(self.slot.addr);
-        self.shared.refurnish(self.slot.addr.ip());
+        self.shared.notify_netns_changed(self.slot.addr.ip());
     }
 }
 

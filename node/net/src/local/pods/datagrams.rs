@@ -50,7 +50,7 @@ impl DatagramPort {
     /// As [`Self::taking`], for the socket of a WebAssembly guest, which is outside any network namespace of its pod.
     pub fn taking_by_guest(&self) -> Receiving {
         let taking = self.take(true);
-        self.shared.refurnish(self.addr.ip());
+        self.shared.notify_netns_changed(self.addr.ip());
         taking
     }
 
@@ -65,7 +65,7 @@ impl Drop for Receiving {
         let mut taken = self.0.shared.datagrams.write().unwrap_or_else(PoisonError::into_inner);
         taken.remove(&self.0.addr);
         drop(taken);
-        self.0.shared.refurnish(self.0.addr.ip());
+        self.0.shared.notify_netns_changed(self.0.addr.ip());
     }
 }
 

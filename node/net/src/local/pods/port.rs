@@ -38,7 +38,7 @@ impl Slot {
     fn set_listening(&self, is_listening: bool) {
         self.is_listening.store(is_listening, Ordering::Release);
         if let Some(shared) = self.shared.upgrade() {
-            shared.refurnish(self.addr.ip());
+            shared.notify_netns_changed(self.addr.ip());
         }
     }
 }
