@@ -78,8 +78,8 @@ mod tests {
     #[ignore = "needs root"]
     fn a_part_has_a_name_for_a_while_and_keeps_its_content() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
-        let folder = tempfile::tempdir().unwrap();
-        let (home, volume) = (folder.path().join("home"), folder.path().join("volume"));
+        let directory = tempfile::tempdir().unwrap();
+        let (home, volume) = (directory.path().join("home"), directory.path().join("volume"));
         fs::create_dir(&volume).unwrap();
         fs::write(volume.join("file"), "content").unwrap();
         let dir = BindMount::new(&home, &volume).unwrap();

@@ -22,14 +22,14 @@ fn open(from: impl AsFd, name: impl rustix::path::Arg) -> Result<Dir, Errno> {
     Dir::new(openat(from, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
 }
 
-fn next(folder: &mut Dir) -> Result<Option<DirEntry>, Errno> {
+fn next(directory: &mut Dir) -> Result<Option<DirEntry>, Errno> {
     let is_own = |entry: &DirEntry| matches!(entry.file_name().to_bytes(), b"." | b"..");
-    folder.find(|entry| !entry.as_ref().is_ok_and(is_own)).transpose()
+    directory.find(|entry| !entry.as_ref().is_ok_and(is_own)).transpose()
 }
 
 /// The names in a directory that the node owns; empty if it does not exist. Blocks on the disk.
-pub fn names(folder: &Path) -> io::Result<Vec<String>> {
-    match fs::read_dir(folder) {
+pub fn names(directory: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
     }
@@ -82,11 +82,11 @@ pub fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Empties `folder`, moving subdirectories that are too deep up into `top`. Returns whether any were moved.
-fn empty(top: BorrowedFd<'_>, mut folder: Dir, depth: usize) -> Result<bool, Errno> {
+/// Empties `directory`, moving subdirectories that are too deep up into `top`. Returns whether any were moved.
+fn empty(top: BorrowedFd<'_>, mut directory: Dir, depth: usize) -> Result<bool, Errno> {
     let mut has_moved = false;
-    while let Some(entry) = next(&mut folder)? {
-        let (here, name) = (folder.fd()?, entry.file_name());
+    while let Some(entry) = next(&mut directory)? {
+        let (here, name) = (directory.fd()?, entry.file_name());
         let gone = match unlinkat(here, name, AtFlags::empty()) {
             Err(Errno::ISDIR) if depth == REMOVED_AT_ONCE => {
                 has_moved = true;
@@ -114,16 +114,16 @@ pub enum VisitOutcome {
     TooDeep,
 }
 
-/// Calls `is_enough` for each entry below `folder` until it returns true. Skips mounts, and entries that are removed
+/// Calls `is_enough` for each entry below `directory` until it returns true. Skips mounts, and entries that are removed
 /// during the walk. Blocks on the disk.
-pub fn visit(folder: &Path, mut is_enough: impl FnMut(&Stat) -> bool) -> VisitOutcome {
+pub fn visit(directory: &Path, mut is_enough: impl FnMut(&Stat) -> bool) -> VisitOutcome {
     // The top directory belongs to the node, so it may be reached through a link.
-    let Ok(top) = open(CWD, folder.join(".")) else { return VisitOutcome::All };
+    let Ok(top) = open(CWD, directory.join(".")) else { return VisitOutcome::All };
     let Ok(disk) = top.stat().map(|top| top.st_dev) else { return VisitOutcome::All };
-    let mut way = vec![top];
-    while let Some(folder) = way.last_mut() {
-        let (Ok(Some(entry)), Ok(here)) = (next(folder), folder.fd()) else {
-            way.pop();
+    let mut stack = vec![top];
+    while let Some(directory) = stack.last_mut() {
+        let (Ok(Some(entry)), Ok(here)) = (next(directory), directory.fd()) else {
+            stack.pop();
             continue;
         };
         let found = statat(here, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
@@ -133,10 +133,10 @@ pub fn visit(folder: &Path, mut is_enough: impl FnMut(&Stat) -> bool) -> VisitOu
         }
         if FileType::from_raw_mode(found.st_mode).is_dir() {
             let inner = open(here, entry.file_name());
-            if way.len() > DEPTH_MAX {
+            if stack.len() > DEPTH_MAX {
                 return VisitOutcome::TooDeep;
             }
-            way.extend(inner);
+            stack.extend(inner);
         }
     }
     VisitOutcome::All
@@ -154,17 +154,17 @@ mod tests {
     /// Creates `levels` nested directories with long names; the innermost holds a link to `outside`.
     fn nested(levels: usize, outside: &Path) -> TempDir {
         let (top, name) = (TempDir::new().unwrap(), "n".repeat(200));
-        let mut folder = open(CWD, top.path()).unwrap();
+        let mut directory = open(CWD, top.path()).unwrap();
         for _ in 0..levels {
-            mkdirat(folder.fd().unwrap(), &name, Mode::RWXU).unwrap();
-            folder = open(folder.fd().unwrap(), &name).unwrap();
+            mkdirat(directory.fd().unwrap(), &name, Mode::RWXU).unwrap();
+            directory = open(directory.fd().unwrap(), &name).unwrap();
         }
-        rustix::fs::symlinkat(outside, folder.fd().unwrap(), "link").unwrap();
+        rustix::fs::symlinkat(outside, directory.fd().unwrap(), "link").unwrap();
         top
     }
 
     #[test]
-    fn a_folder_of_any_depth_is_removed_and_nothing_that_a_link_leads_to() {
+    fn a_tree_of_any_depth_is_removed_without_following_links() {
         let outside = TempDir::new().unwrap();
         fs::write(outside.path().join("kept"), "").unwrap();
         for levels in [0, REMOVED_AT_ONCE, 30_000] {

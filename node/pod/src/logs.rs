@@ -45,7 +45,7 @@ pub struct PodRef {
 }
 
 impl PodRef {
-    fn folder(&self) -> String {
+    fn directory(&self) -> String {
         // A file name has at most 255 bytes, of which a namespace may take 63 and a uid 36.
         format!("{}_{:.154}_{}", self.namespace, self.name, self.uid)
     }
@@ -110,10 +110,10 @@ impl Queue {
         self.listeners.iter().map(|listener| listener.room()).fold(for_disk, usize::min)
     }
 
-    fn tell(&self, stream: Stream, bytes: &[u8]) {
+    fn broadcast(&self, stream: Stream, bytes: &[u8]) {
         if !self.listeners.is_empty() && !bytes.is_empty() {
             let bytes = Bytes::copy_from_slice(bytes);
-            self.listeners.iter().for_each(|listener| listener.say(stream, &bytes));
+            self.listeners.iter().for_each(|listener| listener.enqueue(stream, &bytes));
         }
     }
 }
@@ -167,7 +167,7 @@ impl Logs {
 
     /// The directory of the pod's logs.
     pub fn pod_folder(&self, pod: &PodRef) -> PathBuf {
-        self.inner.root.join(pod.folder())
+        self.inner.root.join(pod.directory())
     }
 
     /// Unregisters the pod and deletes its files. Blocks on the disk.
@@ -178,12 +178,13 @@ impl Logs {
             live.remove(&key);
         }
         drop(live);
-        absent_is_fine(std::fs::remove_dir_all(self.pod_folder(pod)))
+        ignore_not_found(std::fs::remove_dir_all(self.pod_folder(pod)))
     }
 
     /// The directories of pods that are not registered. Blocks on the disk.
     pub fn unknown_folders(&self) -> io::Result<Vec<PathBuf>> {
-        let known: HashSet<String> = lock(&self.inner.live).values().map(|live| live.pod.folder()).collect();
+        let known: HashSet<String> =
+            lock(&self.inner.live).values().map(|live| live.pod.directory()).collect();
         let names = crate::dirs::names(&self.inner.root)?.into_iter();
         Ok(names.filter(|name| !known.contains(name)).map(|name| self.inner.root.join(name)).collect())
     }
@@ -236,12 +237,12 @@ impl Logs {
         lines.find_map(|record| line::parse(record)?.timestamp())
     }
 
-    fn folder(&self, pod: &PodRef, container: &str) -> PathBuf {
+    fn directory(&self, pod: &PodRef, container: &str) -> PathBuf {
         self.pod_folder(pod).join(container)
     }
 
     fn path(&self, pod: &PodRef, container: &str, restart: u32) -> PathBuf {
-        self.folder(pod, container).join(format!("{restart}.log"))
+        self.directory(pod, container).join(format!("{restart}.log"))
     }
 }
 
@@ -269,7 +270,7 @@ impl LogSink {
 
     /// Sends bytes to the attached listeners without logging them.
     pub fn tell_listeners(&self, bytes: &[u8]) {
-        lock(&self.log.queue).tell(Stream::Stdout, bytes);
+        lock(&self.log.queue).broadcast(Stream::Stdout, bytes);
     }
 
     /// Waits until the queue has free capacity.
@@ -307,10 +308,10 @@ impl Writer {
     /// Ends the output of a container that has no other writer on this stream. An unterminated last line gets no
     /// newline.
     pub fn end(mut self) {
-        self.put_rest(line::Part::Partial);
+        self.flush_line(line::Part::Partial);
     }
 
-    fn put_rest(&mut self, part: line::Part) {
+    fn flush_line(&mut self, part: line::Part) {
         if !self.line.is_empty() {
             let mut lines = Vec::new();
             line::format(self.now(), self.stream, part, &self.line, &mut lines);
@@ -333,7 +334,7 @@ impl Writer {
     pub fn write(&mut self, chunk: &[u8]) -> usize {
         let queue = lock(&self.log.queue);
         let taken = &chunk[..chunk.len().min(queue.room())];
-        queue.tell(self.stream, taken);
+        queue.broadcast(self.stream, taken);
         drop(queue);
         let mut lines = Vec::new();
         for piece in taken.split_inclusive(|byte| *byte == b'\n') {
@@ -372,7 +373,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.put_rest(line::Part::Full);
+        self.flush_line(line::Part::Full);
     }
 }
 
@@ -410,7 +411,7 @@ fn rotated(path: &Path) -> PathBuf {
     path.with_extension("log.1")
 }
 
-fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,

@@ -62,8 +62,8 @@ pub struct Storage {
 
 impl Storage {
     /// Reads the usage of the file system that holds this directory.
-    pub fn read(folder: &Path) -> Option<Self> {
-        let fs = rustix::fs::statvfs(folder).ok()?;
+    pub fn read(directory: &Path) -> Option<Self> {
+        let fs = rustix::fs::statvfs(directory).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(fs.f_frsize);
         Some(Self {
             capacity_bytes: bytes(fs.f_blocks),

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The minimum compression ratio. A value that compresses worse becomes the next dictionary.
-const LIKE: usize = 3;
+const MIN_RATIO: usize = 3;
 
 /// The JSON of a value, used as the compression dictionary for others of its type.
 type Model = Arc<[u8]>;
@@ -37,7 +37,7 @@ impl<T: Serialize + DeserializeOwned + 'static> Packed<T> {
         let known = models().get(&TypeId::of::<T>()).cloned();
         let packed = known.map(|model| (compress_prepend_size_with_dict(&json, &model), model));
         let (bytes, model) =
-            packed.filter(|(bytes, _)| bytes.len() * LIKE <= json.len()).unwrap_or_else(|| {
+            packed.filter(|(bytes, _)| bytes.len() * MIN_RATIO <= json.len()).unwrap_or_else(|| {
                 let model = Model::from(json.as_slice());
                 models().insert(TypeId::of::<T>(), model.clone());
                 (compress_prepend_size_with_dict(&json, &model), model)

@@ -22,27 +22,27 @@ impl StreamOptions {
     /// Parses the parameters. Unknown ones are ignored, as everywhere in the API.
     pub fn from_query(query: &str) -> Result<Self, String> {
         // As upstream, an omitted parameter is false. Go clients omit it, and open no stream for it.
-        let mut asked = Self { command: Vec::new(), stdin: false, stdout: false, stderr: false, tty: false };
+        let mut parsed = Self { command: Vec::new(), stdin: false, stdout: false, stderr: false, tty: false };
         for (name, value) in query::pairs(query) {
             let flag = match name {
                 "command" => {
-                    asked.command.push(value);
+                    parsed.command.push(value);
                     continue;
                 }
-                "stdin" => &mut asked.stdin,
-                "stdout" => &mut asked.stdout,
-                "stderr" => &mut asked.stderr,
-                "tty" => &mut asked.tty,
+                "stdin" => &mut parsed.stdin,
+                "stdout" => &mut parsed.stdout,
+                "stderr" => &mut parsed.stderr,
+                "tty" => &mut parsed.tty,
                 _ => continue,
             };
             *flag = query::boolean(&value)
                 .ok_or_else(|| format!("invalid value {value:?} of parameter {name}: not a boolean"))?;
         }
-        if !(asked.stdin || asked.stdout || asked.stderr) {
+        if !(parsed.stdin || parsed.stdout || parsed.stderr) {
             return Err("you must specify at least 1 of stdin, stdout, stderr".to_owned());
         }
-        asked.stderr &= !asked.tty;
-        Ok(asked)
+        parsed.stderr &= !parsed.tty;
+        Ok(parsed)
     }
 
     /// Whether the client requested this stream.

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 
-use super::{Backlog, ContainerLog, absent_is_fine, lock};
+use super::{Backlog, ContainerLog, ignore_not_found, lock};
 
 /// Writes container output to disk. Owned by the node; without it logs stay in memory until their queues are full.
 pub struct Flusher {
@@ -73,23 +73,23 @@ fn append(log: &ContainerLog, lines: &[u8]) -> io::Result<()> {
 fn open(log: &ContainerLog) -> io::Result<File> {
     match OpenOptions::new().append(true).open(&log.path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let folder = log.path.parent().unwrap_or(Path::new("."));
-            fs::create_dir_all(folder)?;
-            remove_older(folder, log.restart)?;
+            let directory = log.path.parent().unwrap_or(Path::new("."));
+            fs::create_dir_all(directory)?;
+            remove_older(directory, log.restart)?;
             OpenOptions::new().append(true).create(true).open(&log.path)
         }
         other => other,
     }
 }
 
-fn remove_older(folder: &Path, restart: u32) -> io::Result<()> {
-    for file in fs::read_dir(folder)? {
+fn remove_older(directory: &Path, restart: u32) -> io::Result<()> {
+    for file in fs::read_dir(directory)? {
         let file = file?;
         let name = file.file_name();
         let number =
             name.to_str().and_then(|name| name.split('.').next()).and_then(|n| n.parse::<u32>().ok());
         if number.is_some_and(|number| number.saturating_add(1) < restart) {
-            absent_is_fine(fs::remove_file(file.path()))?;
+            ignore_not_found(fs::remove_file(file.path()))?;
         }
     }
     Ok(())

@@ -87,7 +87,7 @@ pub(super) fn open(
     let current = match &live {
         Some(log) => log.restart,
         // A run without output left no file, and one that had just started may be missing from the status.
-        None => newest(&logs.folder(pod, container)).max(options.run).ok_or_else(not_started)?,
+        None => newest(&logs.directory(pod, container)).max(options.run).ok_or_else(not_started)?,
     };
     let number = match options.previous {
         true => current.checked_sub(1).ok_or_else(no_previous)?,
@@ -102,8 +102,8 @@ pub(super) fn open(
 }
 
 /// The number of the last run that left a file.
-fn newest(folder: &Path) -> Option<u32> {
-    let files = fs::read_dir(folder).ok()?.flatten();
+fn newest(directory: &Path) -> Option<u32> {
+    let files = fs::read_dir(directory).ok()?.flatten();
     files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".log")?.parse().ok()).max()
 }
 

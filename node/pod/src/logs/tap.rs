@@ -14,7 +14,7 @@ const WAITING_BYTES: usize = 256 * 1024;
 /// One listener. Dropping it unsubscribes.
 pub struct Tap {
     log: Arc<ContainerLog>,
-    heard: Arc<TapQueue>,
+    output: Arc<TapQueue>,
 }
 
 /// The output that one listener has not read yet.
@@ -36,7 +36,7 @@ impl TapQueue {
         WAITING_BYTES.saturating_sub(lock(&self.waiting).bytes)
     }
 
-    pub(super) fn say(&self, stream: Stream, bytes: &Bytes) {
+    pub(super) fn enqueue(&self, stream: Stream, bytes: &Bytes) {
         let mut waiting = lock(&self.waiting);
         waiting.bytes += bytes.len();
         waiting.pieces.push_back((stream, bytes.clone()));
@@ -52,22 +52,22 @@ impl TapQueue {
 
 impl Tap {
     pub(super) fn new(log: Arc<ContainerLog>) -> Self {
-        let heard = Arc::new(TapQueue::default());
+        let output = Arc::new(TapQueue::default());
         let mut queue = lock(&log.queue);
         if queue.closed {
-            heard.end();
+            output.end();
         } else {
-            queue.listeners.push(heard.clone());
+            queue.listeners.push(output.clone());
         }
         drop(queue);
-        Self { log, heard }
+        Self { log, output }
     }
 
     /// The next chunk of output; `None` once the container has ended.
     pub async fn next(&mut self) -> Option<(Stream, Bytes)> {
         loop {
             let (piece, ended) = {
-                let mut waiting = lock(&self.heard.waiting);
+                let mut waiting = lock(&self.output.waiting);
                 let piece = waiting.pieces.pop_front();
                 waiting.bytes -= piece.as_ref().map_or(0, |(_, bytes)| bytes.len());
                 (piece, waiting.ended)
@@ -80,14 +80,14 @@ impl Tap {
             if ended {
                 return None;
             }
-            self.heard.more.notified().await;
+            self.output.more.notified().await;
         }
     }
 }
 
 impl Drop for Tap {
     fn drop(&mut self) {
-        lock(&self.log.queue).listeners.retain(|other| !Arc::ptr_eq(other, &self.heard));
+        lock(&self.log.queue).listeners.retain(|other| !Arc::ptr_eq(other, &self.output));
         self.log.changed.notify_waiters();
     }
 }

@@ -14,17 +14,17 @@ struct Fixture {
     pod: PodRef,
     stop: CancellationToken,
     flusher: Option<tokio::task::JoinHandle<()>>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Fixture {
     fn new(file_bytes: u64) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let logs = Logs::with_file_limit(folder.path().join("logs"), file_bytes);
+        let directory = tempfile::tempdir().unwrap();
+        let logs = Logs::with_file_limit(directory.path().join("logs"), file_bytes);
         let pod = PodRef { namespace: "ns".into(), name: "p".into(), uid: "u1".into() };
         let stop = CancellationToken::new();
         let flusher = Some(tokio::spawn(logs.flusher().run(stop.clone())));
-        Self { logs, pod, stop, flusher, _folder: folder }
+        Self { logs, pod, stop, flusher, _directory: directory }
     }
 
     /// Writes everything queued to the disk, and stops the flusher.

@@ -12,9 +12,9 @@ type Fill = dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync;
 
 /// Fills a directory on first use. Clones share the state.
 #[derive(Clone)]
-pub struct LazyFill(Arc<Late>);
+pub struct LazyFill(Arc<Inner>);
 
-struct Late {
+struct Inner {
     done: OnceCell<()>,
     fill: Box<Fill>,
 }
@@ -22,7 +22,7 @@ struct Late {
 impl LazyFill {
     /// `fill` is called until it succeeds once.
     pub fn new(fill: impl Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(Late { done: OnceCell::new(), fill: Box::new(fill) }))
+        Self(Arc::new(Inner { done: OnceCell::new(), fill: Box::new(fill) }))
     }
 
     /// Whether the directory has been filled.

@@ -209,12 +209,12 @@ impl ContainerState {
             pulls: Backoff::default(),
         };
         if let Some(known) = known {
-            state.take_up(known, now);
+            state.restore(known, now);
         }
         state
     }
 
-    fn take_up(&mut self, known: &ContainerStatus, now: Timestamp) {
+    fn restore(&mut self, known: &ContainerStatus, now: Timestamp) {
         self.restarts = u32::try_from(known.restart_count).unwrap_or(0);
         self.image_id.clone_from(&known.image_id);
         let ended = |terminated: &ContainerStateTerminated| Termination::recall(terminated, now);
