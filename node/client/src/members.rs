@@ -36,7 +36,7 @@ impl Members {
         let mut seen = SliceCache::default();
         while let Some(Some(change)) = shutdown.run_until_cancelled(changes.next()).await {
             seen.take(change);
-            if seen.is_whole {
+            if seen.is_complete {
                 self.use_servers(&seen.urls());
             }
         }
@@ -51,7 +51,7 @@ impl Members {
         }
         tracing::info!(?urls, "updated the list of members");
         let mut all: Vec<Uri> = urls.iter().filter_map(|url| url.parse().ok()).collect();
-        all.extend(self.told.iter().filter(|told| !all.contains(told)).cloned().collect::<Vec<_>>());
+        all.extend(self.told.iter().filter(|url| !all.contains(url)).cloned().collect::<Vec<_>>());
         self.servers.set(all);
         self.known.send_modify(|known| known.servers = urls.to_vec());
     }
@@ -63,14 +63,14 @@ struct SliceCache {
     /// The URLs of each slice.
     slices: BTreeMap<String, Vec<String>>,
     /// False while a list is being read.
-    is_whole: bool,
+    is_complete: bool,
 }
 
 impl SliceCache {
     fn take(&mut self, change: Event<EndpointSlice>) {
         match change {
             Event::Init => *self = SliceCache::default(),
-            Event::InitDone => self.is_whole = true,
+            Event::InitDone => self.is_complete = true,
             Event::Delete(slice) => drop(self.slices.remove(&name(&slice))),
             Event::Apply(slice) | Event::InitApply(slice) => {
                 self.slices.insert(name(&slice), urls(&slice));
@@ -126,7 +126,7 @@ mod tests {
             Event::InitApply(slice("kubernetes-ipv6-7000", "IPv6", 7000, &["2001:db8::1"])),
         ] {
             seen.take(change);
-            assert!(!seen.is_whole);
+            assert!(!seen.is_complete);
         }
         seen.take(Event::InitDone);
         let six = "https://[2001:db8::1]:7000";
@@ -135,6 +135,6 @@ mod tests {
         assert_eq!(seen.urls(), ["https://192.0.2.2:6443", six]);
         seen.take(Event::Delete(slice("kubernetes-ipv6-7000", "IPv6", 7000, &[])));
         assert_eq!(seen.urls(), ["https://192.0.2.2:6443"]);
-        assert!(seen.is_whole);
+        assert!(seen.is_complete);
     }
 }

@@ -27,7 +27,7 @@ use crate::retry::Retry;
 use crate::{CertResolver, Identity, TlsError};
 
 /// How often the clock is checked, because the machine may be suspended or its clock adjusted.
-const LOOK: Duration = Duration::from_secs(5);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A failed renewal is retried after the remaining lifetime divided by this, within `RETRY_MIN` and `RETRY_MAX`.
 const RETRY_SHARE: i64 = 20;
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -127,7 +127,7 @@ impl Renewal {
         loop {
             let life = Validity::of(&self.known.borrow().client);
             let Some(life) = life else {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
                 continue;
             };
             let now = Timestamp::now().as_second();
@@ -143,7 +143,7 @@ impl Renewal {
             }
             let wait = life.wait(now).max(not_before.saturating_duration_since(Instant::now()));
             if !wait.is_zero() {
-                tokio::time::sleep(wait.min(LOOK)).await;
+                tokio::time::sleep(wait.min(CLOCK_CHECK_INTERVAL)).await;
                 continue;
             }
             let pause = match self.renew(issuer.filter(|_| !is_valid)).await {

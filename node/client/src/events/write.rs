@@ -18,18 +18,18 @@ use tokio_util::sync::CancellationToken;
 use super::PendingEvent;
 
 /// Maximum concurrent writes per kind. Small, so that events never crowd out status writes.
-const TOGETHER: usize = 16;
+const BATCH_SIZE: usize = 16;
 /// Normal events per second, once the burst is used up.
 const RATE: f64 = 100.0;
 /// Normal events that are written without rate limiting.
 const BURST: f64 = 1000.0;
 /// How long the first normal event waits for others. They share one disk sync in the store, and the status write that
 /// happens at the same time does not wait for it.
-const GATHER: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Timeout of a write, which blocks the writes after it.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events per kind that are cached so that their count can be incremented.
-const REMEMBERED: usize = 4096;
+const CACHE_CAPACITY: usize = 4096;
 
 /// The task behind [`super::Events`].
 pub struct EventWriter {
@@ -94,21 +94,21 @@ impl EventWriter {
 
     /// Runs until `shutdown`, then drops unwritten events.
     pub async fn run(self, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(join(self.warning.at_once(), self.normal.at_a_rate())).await;
+        shutdown.run_until_cancelled(join(self.warning.run_unthrottled(), self.normal.run_throttled())).await;
     }
 }
 
 impl Writer {
-    async fn at_once(mut self) {
+    async fn run_unthrottled(mut self) {
         while let Some(first) = self.notes.recv().await {
             self.write(first).await;
         }
     }
 
-    async fn at_a_rate(mut self) {
+    async fn run_throttled(mut self) {
         let mut allowance = TokenBucket { left: BURST, at: Instant::now() };
         while let Some(first) = self.notes.recv().await {
-            let gather = if self.notes.len() < TOGETHER { GATHER } else { Duration::ZERO };
+            let gather = if self.notes.len() < BATCH_SIZE { BATCH_DELAY } else { Duration::ZERO };
             tokio::time::sleep(gather.max(allowance.pause())).await;
             allowance.left -= self.write(first).await as f64;
         }
@@ -119,7 +119,7 @@ impl Writer {
         let waiting = std::iter::from_fn(|| self.notes.try_recv().ok());
         // An event that is repeated within the batch is written once.
         let mut events: BTreeMap<_, (PendingEvent, Written)> = BTreeMap::new();
-        for note in std::iter::once(first).chain(waiting).take(TOGETHER) {
+        for note in std::iter::once(first).chain(waiting).take(BATCH_SIZE) {
             let mut written = self.seen.note(&note);
             written.is_new |= events.get(&written.name).is_some_and(|(_, earlier)| earlier.is_new);
             events.insert(written.name.clone(), (note, written));
@@ -128,7 +128,7 @@ impl Writer {
         let writes = events.into_values().map(|(note, written)| async move {
             let namespace = note.about.namespace.as_deref().unwrap_or("default");
             let event = event(&note, &written, namespace, node_name);
-            let sent = timeout(PATIENCE, send(client, namespace, &written, event)).await;
+            let sent = timeout(WRITE_TIMEOUT, send(client, namespace, &written, event)).await;
             if !matches!(sent, Ok(Ok(()))) {
                 tracing::debug!(?sent, reason = note.reason, "failed to write event");
             }
@@ -159,7 +159,7 @@ impl EventCache {
             written.count += 1;
             return Written { is_new: false, ..written.clone() };
         }
-        if self.order.len() >= REMEMBERED
+        if self.order.len() >= CACHE_CAPACITY
             && let Some(oldest) = self.order.pop_front()
         {
             self.events.remove(&oldest);
@@ -206,16 +206,16 @@ async fn send(
         let patch = json!({"count": event.count, "lastTimestamp": event.last_timestamp});
         let path = format!("{collection}/{}", written.name);
         let request = Request::patch(path).header(header::CONTENT_TYPE, "application/merge-patch+json");
-        if ask(client, request, patch.to_string().into_bytes()).await? != StatusCode::NOT_FOUND {
+        if send_request(client, request, patch.to_string().into_bytes()).await? != StatusCode::NOT_FOUND {
             return Ok(());
         }
     }
     let body = serde_json::to_vec(&event).map_err(kube::Error::SerdeError)?;
     let request = Request::post(collection).header(header::CONTENT_TYPE, "application/json");
-    ask(client, request, body).await.map(|_| ())
+    send_request(client, request, body).await.map(|_| ())
 }
 
-async fn ask(
+async fn send_request(
     client: &kube::Client,
     request: http::request::Builder,
     body: Vec<u8>,
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_remark_is_one_event_with_a_count() {
+    fn a_repeated_event_is_one_event_with_a_count() {
         let mut seen = EventCache::default();
         let first = seen.note(&note("a"));
         let other = seen.note(&note("b"));
@@ -252,10 +252,10 @@ mod tests {
     #[test]
     fn only_so_many_events_are_remembered() {
         let mut seen = EventCache::default();
-        for n in 0..REMEMBERED + 10 {
+        for n in 0..CACHE_CAPACITY + 10 {
             seen.note(&note(&n.to_string()));
         }
-        assert_eq!(seen.events.len(), REMEMBERED);
+        assert_eq!(seen.events.len(), CACHE_CAPACITY);
         assert_eq!(seen.note(&note("0")).count, 1, "forgotten");
     }
 }
