@@ -18,7 +18,7 @@ use crate::pods::LocalPod;
 /// A pod gets at most one event per reason in this interval.
 const EVENT_INTERVAL: Duration = Duration::from_secs(30);
 /// Capacity of the cache of recent events, keyed by pod and reason.
-const REMEMBERED: u64 = 16_384;
+const EVENT_CACHE_CAPACITY: u64 = 16_384;
 
 /// Why traffic is denied. The text is for the caller, so it names no object of another namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -66,7 +66,10 @@ impl Default for Denials {
             counters: Family::default(),
             counted: Mutex::default(),
             events: OnceLock::new(),
-            reported: Cache::builder().max_capacity(REMEMBERED).time_to_live(EVENT_INTERVAL).build(),
+            reported: Cache::builder()
+                .max_capacity(EVENT_CACHE_CAPACITY)
+                .time_to_live(EVENT_INTERVAL)
+                .build(),
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::enforcer::Enforcer;
 use crate::rules::Rules;
 
 /// The pause after building a snapshot, as a multiple of the build's duration.
-const REST_FACTOR: u32 = 9;
+const PAUSE_FACTOR: u32 = 9;
 /// How often a node that has no policies yet checks whether it is permitted to read them.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -113,7 +113,7 @@ impl Loader {
                     let started = Instant::now();
                     self.enforcer.set_rules(Rules::new(policies.values(), namespaces.values()));
                     self.loaded.send_replace(true);
-                    (is_stale, not_before) = (false, started + started.elapsed() * (1 + REST_FACTOR));
+                    (is_stale, not_before) = (false, started + started.elapsed() * (1 + PAUSE_FACTOR));
                 }
                 else => return,
             }
