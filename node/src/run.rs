@@ -168,7 +168,7 @@ pub struct Node {
     registration: Registration,
     health: health::Shared,
     leave: ShutdownMode,
-    ties: ClusterTasks,
+    cluster: ClusterTasks,
     issuer: Option<LocalIssuer>,
     cache: Cache,
 }
@@ -178,7 +178,7 @@ struct ClusterTasks {
     members: Members,
     renewal: Renewal,
     authority: Authority,
-    keeper: Persister,
+    persister: Persister,
     /// None for a node whose only member is in the same process.
     tunnels: Option<Tunnels>,
 }
@@ -186,7 +186,7 @@ struct ClusterTasks {
 impl ClusterTasks {
     fn new(
         config: &Config,
-        told: Vec<Uri>,
+        urls: Vec<Uri>,
         api: ApiClient,
         server: &Server,
         known: watch::Sender<PersistedState>,
@@ -210,10 +210,10 @@ impl ClusterTasks {
         };
         Ok(ClusterTasks {
             tunnels: tunnels.transpose()?,
-            members: Members { client, servers, told, known },
+            members: Members { client, servers, told: urls, known },
             renewal,
             authority,
-            keeper: Persister { known: receiver, keep: config.keep.clone() },
+            persister: Persister { known: receiver, keep: config.keep.clone() },
         })
     }
 }
@@ -229,10 +229,10 @@ fn pod_addresses(config: &Config) -> Result<(Range, Addresses), Error> {
 /// function that maps a subdirectory's name to its path.
 fn close_to_others(data_dir: &Path) -> Result<impl Fn(&str) -> PathBuf, Error> {
     for name in ["cache", "claims", "images", "logs", "volumes"] {
-        let folder = data_dir.join(name);
-        let closed = isopod_node_pod::dirs::create_durably(&folder)
-            .and_then(|()| fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)));
-        closed.map_err(|source| Error::Data { path: folder, source })?;
+        let directory = data_dir.join(name);
+        let closed = isopod_node_pod::dirs::create_durably(&directory)
+            .and_then(|()| fs::set_permissions(&directory, fs::Permissions::from_mode(0o700)));
+        closed.map_err(|source| Error::Data { path: directory, source })?;
     }
     Ok(|name: &str| data_dir.join(name))
 }
@@ -268,8 +268,8 @@ impl Node {
     #[expect(clippy::too_many_lines, reason = "one statement for each part of the node")]
     async fn open(config: Config, options: Options) -> Result<Self, SetupError> {
         let (range, addresses) = pod_addresses(&config)?;
-        let told = servers(&config.server)?;
-        let api = api_client(&told, config.beside.clone(), &config.authority_pem, &client_identity(&config))?;
+        let urls = servers(&config.server)?;
+        let api = api_client(&urls, config.beside.clone(), &config.authority_pem, &client_identity(&config))?;
         let client = api.client.clone();
         let data = close_to_others(&config.data_dir)?;
         let cache = open_cache(&config, &api, data("cache"), options.cache_keys.clone()).await?;
@@ -283,8 +283,8 @@ impl Node {
         let public = registry.sub_registry_with_prefix("isopod_ingress");
         let public = isopod_ingress::Listeners::bind(options.public.clone(), proxy.handle().edge(), public)?;
         let claims = Claims::new(cache.reading(&client), &config.name, &data("claims"));
-        let (consoles, (ask, asked)) = (Consoles::default(), handle::channel());
-        let usage = Usage::new(&config.name, ask.clone());
+        let (consoles, (to_agent, requests)) = (Consoles::default(), handle::channel());
+        let usage = Usage::new(&config.name, to_agent.clone());
         let (machine, sources) = (Machine::read(&config.data_dir), Sources::new(cache.reading(&client)));
         let (host, health) = (host(&config, &machine), health::Shared::default());
         let volumes =
@@ -320,18 +320,19 @@ impl Node {
         .with_built_in_stores(Arc::new(key_value_client(&config, &api)?))
         .with_work(work.clone());
         let monitor =
-            monitor(&config, (&health, &events), (usage.clone(), ask), pressure::Files::of(&starter)).await;
+            monitor(&config, (&health, &events), (usage.clone(), to_agent), pressure::Files::of(&starter))
+                .await;
         let registration = Registration::new(facts, &client, images, docker, events, &health)
             .with_settings(options.registration.clone())
             .with_link_port(proxy.handle().link_port())
             .with_annotations(public.addresses().annotations())
             .with_ingress(proxy.handle().ingress_addr());
-        let agent = Agent::new(config.name.clone(), client.clone(), Arc::new(starter), addresses, asked)
+        let agent = Agent::new(config.name.clone(), client.clone(), Arc::new(starter), addresses, requests)
             .with_health(health.clone())
             .with_cache(cache.clone())
             .with_leave(config.leave);
         Ok(Self {
-            ties: ClusterTasks::new(&config, told, api, &server, known, work)?,
+            cluster: ClusterTasks::new(&config, urls, api, &server, known, work)?,
             issuer: options.issuer,
             cache,
             agent,
@@ -383,7 +384,7 @@ impl Node {
     async fn run_parts(self, shutdown: CancellationToken) -> Result<(), Error> {
         let [leave, traffic, work, rest, resumed] = [(); 5].map(|()| CancellationToken::new());
         let mut parts = Tasks::default();
-        if let Some(tunnels) = self.ties.tunnels {
+        if let Some(tunnels) = self.cluster.tunnels {
             parts.spawn("tunnels", tunnels.run(rest.clone()));
         }
         let public = CancellationToken::new();
@@ -405,10 +406,10 @@ impl Node {
         parts.spawn("Service watch", self.service_watch.run_cached(self.cache.clone(), work.clone()));
         parts.spawn("volume refresher", self.refresher.run(work.clone()));
         parts.spawn("registration", self.registration.run(work.clone()));
-        parts.spawn("member watch", self.ties.members.run(work.clone()));
-        let renewal = self.ties.renewal.run_with_issuer(self.ties.authority, self.issuer, work.clone());
+        parts.spawn("member watch", self.cluster.members.run(work.clone()));
+        let renewal = self.cluster.renewal.run_with_issuer(self.cluster.authority, self.issuer, work.clone());
         parts.spawn("certificate renewal", renewal);
-        parts.spawn("state persister", self.ties.keeper.run(work.clone()));
+        parts.spawn("state persister", self.cluster.persister.run(work.clone()));
         parts.spawn("cache writer", self.cache.run(rest.clone()));
         parts.spawn("log writer", self.flusher.run(rest.clone()));
         parts.spawn("event writer", self.event_writer.run(rest.clone()));
@@ -469,10 +470,10 @@ fn key_value_client(config: &Config, api: &ApiClient) -> Result<isopod_kv_client
 }
 
 async fn open_images(config: &Config, registries: Registries, client: kube::Client) -> Result<Images, Error> {
-    let folder = config.data_dir.join("images");
-    let path = folder.clone();
+    let directory = config.data_dir.join("images");
+    let path = directory.clone();
     let opened = tokio::task::spawn_blocking(move || {
-        Images::open_with(isopod_images::Config::new(folder), client, registries)
+        Images::open_with(isopod_images::Config::new(directory), client, registries)
     })
     .await;
     opened.map_err(io::Error::other).flatten().map_err(|source| Error::Data { path, source })
@@ -527,8 +528,8 @@ async fn monitor(
     pods: (Usage, AgentHandle),
     files: pressure::Files,
 ) -> pressure::Monitor {
-    let tell = (health.clone(), events.clone());
-    let mut monitor = pressure::Monitor::new(config.eviction.clone(), &config.data_dir, tell, pods, files);
+    let sinks = (health.clone(), events.clone());
+    let mut monitor = pressure::Monitor::new(config.eviction.clone(), &config.data_dir, sinks, pods, files);
     monitor.look().await;
     monitor
 }

@@ -71,7 +71,7 @@ pub struct Server {
     tunnel_streams: mpsc::Receiver<OnUpgrade>,
     tunnel_sender: mpsc::Sender<OnUpgrade>,
     tls: TlsAcceptor,
-    shown: Arc<CertResolver>,
+    resolver: Arc<CertResolver>,
     groups: Arc<BTreeSet<String>>,
     pods: PodDialer,
     consoles: Consoles,
@@ -108,8 +108,8 @@ impl Server {
         claims: Claims,
         metrics: MetricSources,
     ) -> Result<Self, Error> {
-        let shown = Arc::new(CertResolver::new(&config.identity, WHAT)?);
-        let tls = TlsAcceptor::from(Arc::new(tls(&config, shown.clone())?));
+        let resolver = Arc::new(CertResolver::new(&config.identity, WHAT)?);
+        let tls = TlsAcceptor::from(Arc::new(tls(&config, resolver.clone())?));
         let listen_error = |source| Error::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(listen_error)?;
         let pods = PodDialer { range: config.pods, local: config.local, outbound: None };
@@ -119,7 +119,7 @@ impl Server {
             tunnel_streams,
             tunnel_sender,
             tls,
-            shown,
+            resolver,
             groups: Arc::new(config.groups),
             pods,
             consoles,
@@ -145,7 +145,7 @@ impl Server {
 
     /// The resolver of the server's certificate, through which it can be replaced.
     pub fn shown(&self) -> Arc<CertResolver> {
-        self.shown.clone()
+        self.resolver.clone()
     }
 
     /// The listen address, with the port that the kernel chose.
@@ -223,13 +223,13 @@ impl Acceptor {
     }
 }
 
-fn tls(config: &Config, shown: Arc<CertResolver>) -> Result<ServerConfig, TlsError> {
+fn tls(config: &Config, resolver: Arc<CertResolver>) -> Result<ServerConfig, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|source| TlsError::Unusable { what: WHAT, source })?
-        .with_client_cert_verifier(shown.trust(&config.authority_pem)?)
-        .with_cert_resolver(shown);
+        .with_client_cert_verifier(resolver.trust(&config.authority_pem)?)
+        .with_cert_resolver(resolver);
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(tls)
 }

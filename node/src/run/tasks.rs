@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn parts_end_in_the_order_they_are_told_to() {
+    async fn tasks_exit_in_the_order_they_are_cancelled() {
         let (first, second) = (CancellationToken::new(), CancellationToken::new());
         let mut parts = Tasks::default();
         parts.spawn("one", first.clone().cancelled_owned());

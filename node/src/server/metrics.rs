@@ -113,12 +113,12 @@ async fn stats_summary(State(sources): Sources) -> Result<Response<Body>, Unavai
 /// Serves a `v1.PodList`, which collectors use to label metrics.
 async fn pods(State(sources): Sources) -> Response<Body> {
     let node = sources.usage.node_name();
-    let asked =
+    let request =
         http::Request::get(format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}")).body(Vec::new());
-    let Ok(asked) = asked else {
+    let Ok(request) = request else {
         return text(StatusCode::INTERNAL_SERVER_ERROR, "the node's name is invalid");
     };
-    match sources.api.request_text(asked).await {
+    match sources.api.request_text(request).await {
         Ok(pods) => with_type(text(StatusCode::OK, pods), "application/json"),
         Err(error) => {
             text(StatusCode::SERVICE_UNAVAILABLE, format!("failed to list the node's pods: {error}"))
@@ -137,8 +137,8 @@ fn encoded(counted: Result<String, std::fmt::Error>, accept: &str) -> Response<B
     }
 }
 
-pub(super) fn json(told: &impl Serialize) -> Response<Body> {
-    match serde_json::to_vec(told) {
+pub(super) fn json(value: &impl Serialize) -> Response<Body> {
+    match serde_json::to_vec(value) {
         Ok(json) => with_type(text(StatusCode::OK, json), "application/json"),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     }

@@ -47,14 +47,14 @@ struct Fixture {
     address: SocketAddr,
     logs: Logs,
     stop: CancellationToken,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl Fixture {
     async fn new() -> Self {
         let authority = Authority::new();
-        let folder = tempfile::tempdir().unwrap();
-        let logs = Logs::new(folder.path().to_owned());
+        let directory = tempfile::tempdir().unwrap();
+        let logs = Logs::new(directory.path().to_owned());
         let config = Config {
             listen: "127.0.0.1:0".parse().unwrap(),
             authority_pem: authority.0.pem(),
@@ -63,8 +63,10 @@ impl Fixture {
             pods: "127.42.0.0/16".parse().unwrap(),
             local: LocalPods::default(),
         };
-        let runtime =
-            isopod_wasm::Config { live_instances: 1, ..isopod_wasm::Config::new(folder.path().join("code")) };
+        let runtime = isopod_wasm::Config {
+            live_instances: 1,
+            ..isopod_wasm::Config::new(directory.path().join("code"))
+        };
         let mut registry = crate::metrics::registry(&Runtime::new(runtime).unwrap());
         let work = AgentMetrics::default();
         work.register(&mut registry);
@@ -73,33 +75,33 @@ impl Fixture {
         work.container_started(Duration::ZERO, false);
         work.image_pulled(Duration::ZERO, true);
         // These tests never call the API.
-        let nobody = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
-        let nobody = kube::Client::try_from(nobody).unwrap();
-        let claims = Claims::new(nobody.clone(), "n", &folder.path().join("claims"));
-        let images = isopod_images::Config::new(folder.path().join("images"));
-        let images = Images::open(images, nobody.clone()).unwrap();
+        let unreachable = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
+        let unreachable = kube::Client::try_from(unreachable).unwrap();
+        let claims = Claims::new(unreachable.clone(), "n", &directory.path().join("claims"));
+        let images = isopod_images::Config::new(directory.path().join("images"));
+        let images = Images::open(images, unreachable.clone()).unwrap();
         let address = "127.0.0.1".parse().unwrap();
         let host = Host { node_name: "n".into(), address, allocatable: Default::default() };
-        let (data_dir, sources) = (folder.path().to_owned(), Sources::new(nobody.clone()));
+        let (data_dir, sources) = (directory.path().to_owned(), Sources::new(unreachable.clone()));
         let volumes = Volumes::new(data_dir.join("volumes"), sources, claims.clone(), images, host);
         let pod = pod();
         volumes.take_up(&pod, &spec(&pod).containers[0], [127, 42, 0, 1].into()).await;
         work.probes.of(&pod_ref(&pod), "c", Purpose::Liveness).passed.inc();
-        let (ask, mut asked) = channel();
+        let (to_agent, mut requests) = channel();
         tokio::spawn(async move {
-            while let Some(question) = asked.0.recv().await {
-                let AgentRequest::Pods(answer) = question else { panic!("nobody ends pods here") };
-                answer.send(vec![known()]).ok();
+            while let Some(message) = requests.0.recv().await {
+                let AgentRequest::Pods(reply) = message else { panic!("nobody ends pods here") };
+                reply.send(vec![pod_summary()]).ok();
             }
         });
         let machine = Machine::read(&data_dir);
-        let (usage, probes) = (Usage::new("n", ask), work.probes.clone());
-        let numbers = MetricSources { usage, registry, machine, data_dir, probes, volumes, api: nobody };
+        let (usage, probes) = (Usage::new("n", to_agent), work.probes.clone());
+        let numbers = MetricSources { usage, registry, machine, data_dir, probes, volumes, api: unreachable };
         let server = Server::bind(config, logs.clone(), Consoles::default(), claims, numbers).await.unwrap();
         let (address, stop) = (server.address().unwrap(), CancellationToken::new());
         tokio::spawn(server.run(stop.clone()));
         tokio::spawn(logs.flusher().run(stop.clone()));
-        Self { authority, address, logs, stop, _folder: folder }
+        Self { authority, address, logs, stop, _directory: directory }
     }
 
     async fn get(&self, identity: &Identity, path: &str) -> Result<(StatusCode, String), kube::Error> {
@@ -146,7 +148,7 @@ impl StatsSource for Idle {
 }
 
 /// A pod with one container, which runs and does nothing.
-fn known() -> PodSummary {
+fn pod_summary() -> PodSummary {
     let container = serde_json::json!(
         {"name": "c", "image": "i:1", "resources": {"limits": {"cpu": "500m", "memory": "1Mi"}}}
     );
@@ -227,7 +229,7 @@ async fn methods_and_paths_are_checked_after_the_caller() {
 }
 
 #[tokio::test]
-async fn pods_are_told_of_in_the_words_of_kubelets() {
+async fn pods_are_reported_in_the_kubelets_format() {
     let fixture = Fixture::new().await;
     let member = fixture.authority.issue("system:masters");
     let get = async |path: &str| {
@@ -326,19 +328,19 @@ const NAMES: [(&str, &str); 4] = [
 ];
 
 #[tokio::test]
-async fn numbers_have_the_names_that_dashboards_ask_for() {
+async fn metrics_have_the_names_that_dashboards_expect() {
     let fixture = Fixture::new().await;
     let member = fixture.authority.issue("system:masters");
     for (path, names) in NAMES {
         let (_, text) = fixture.get(&member, path).await.unwrap();
-        let told: BTreeSet<_> = text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
-        let missing: Vec<_> = names.split(' ').filter(|name| !told.contains(name)).collect();
+        let exposed: BTreeSet<_> = text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
+        let missing: Vec<_> = names.split(' ').filter(|name| !exposed.contains(name)).collect();
         assert!(missing.is_empty(), "{path} lacks {missing:?}:\n{text}");
     }
 }
 
 #[tokio::test]
-async fn samples_for_metrics_server_say_when_they_were_taken_in_the_unit_of_their_format() {
+async fn samples_for_metrics_server_have_timestamps_in_the_unit_of_their_format() {
     let before = jiff::Timestamp::now().as_millisecond();
     let fixture = Fixture::new().await;
     let member = fixture.authority.issue("system:masters");
@@ -356,16 +358,16 @@ async fn samples_for_metrics_server_say_when_they_were_taken_in_the_unit_of_thei
 }
 
 #[tokio::test]
-async fn others_are_turned_away() {
+async fn unauthorized_clients_are_rejected() {
     let fixture = Fixture::new().await;
     let node = fixture.authority.issue("system:nodes");
     assert_eq!(fixture.get(&node, "/healthz").await.unwrap().0, StatusCode::FORBIDDEN);
-    let stranger = Authority::new().issue("system:masters");
-    assert!(fixture.get(&stranger, "/healthz").await.is_err(), "a certificate of another authority");
+    let foreign = Authority::new().issue("system:masters");
+    assert!(fixture.get(&foreign, "/healthz").await.is_err(), "a certificate of another authority");
 }
 
 #[tokio::test]
-async fn a_client_of_several_servers_leaves_one_that_says_nothing() {
+async fn a_client_fails_over_from_an_unresponsive_server() {
     let fixture = Fixture::new().await;
     let member = fixture.authority.issue("system:masters");
     // Accepts connections but never responds, like a stopped process.
@@ -373,10 +375,10 @@ async fn a_client_of_several_servers_leaves_one_that_says_nothing() {
     let servers = [silent.local_addr().unwrap(), fixture.address];
     let servers = servers.map(|address| format!("https://{address}").parse().unwrap());
     let client = api_client(&servers, None, &fixture.authority.0.pem(), &member).unwrap().client;
-    let ask = async || {
+    let request = async || {
         let request = Request::get("/healthz").body(kube::client::Body::empty()).unwrap();
         client.send(request).await.map(|response| response.status())
     };
-    assert!(ask().await.is_err(), "the request that found out fails");
-    assert_eq!(ask().await.unwrap(), StatusCode::OK);
+    assert!(request().await.is_err(), "the request that found out fails");
+    assert_eq!(request().await.unwrap(), StatusCode::OK);
 }

@@ -67,7 +67,7 @@ impl Tunnels {
             for server in wanted {
                 tasks
                     .entry(server.clone())
-                    .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(self.clone().keep(server))));
+                    .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(self.clone().maintain(server))));
             }
             if shutdown.run_until_cancelled(servers.changed()).await.is_none() {
                 return;
@@ -75,7 +75,7 @@ impl Tunnels {
         }
     }
 
-    async fn keep(self, member: Uri) {
+    async fn maintain(self, member: Uri) {
         let mut retry = Retry::default();
         loop {
             match timeout(OPEN_TIMEOUT, Box::pin(self.open(&member))).await.map_err(BoxError::from).flatten()
