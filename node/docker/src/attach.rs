@@ -19,7 +19,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
 use crate::exec::ExecClient;
 use crate::terminal::{self, PIECE_BYTES};
-use crate::{Docker, told};
+use crate::{Docker, error_message};
 
 /// The key sequence that detaches from a container. The daemon holds back its first key until the next one arrives. The
 /// default starts with ctrl-p, which shells use heavily; almost no program uses this one.
@@ -43,25 +43,25 @@ struct Controls {
 
 impl ExecClient {
     /// Runs an additional command in the container, connected to a client.
-    pub(crate) async fn begin(&self, asked: &StreamOptions) -> Result<Program, String> {
+    pub(crate) async fn begin(&self, request: &StreamOptions) -> Result<Program, String> {
         let client = &self.docker.inner.client;
         let config = ExecConfig {
-            attach_stdin: Some(asked.stdin),
-            attach_stdout: Some(asked.stdout),
-            attach_stderr: Some(asked.stderr),
-            tty: Some(asked.tty),
+            attach_stdin: Some(request.stdin),
+            attach_stdout: Some(request.stdout),
+            attach_stderr: Some(request.stderr),
+            tty: Some(request.tty),
             detach_keys: Some(DETACH_KEYS.to_owned()),
-            cmd: Some(asked.command.clone()),
+            cmd: Some(request.command.clone()),
             ..Default::default()
         };
-        let id = client.create_exec(&self.container, config).await.map_err(|error| told(&error))?.id;
-        if asked.tty {
+        let id = client.create_exec(&self.container, config).await.map_err(|error| error_message(&error))?.id;
+        if request.tty {
             let path = format!("/exec/{id}/start");
             let started = terminal::connect(&self.docker.inner.socket, &path, r#"{"Tty":true}"#).await;
-            return Ok(self.program(started.map_err(|error| told(&error))?, Name::Exec(id)));
+            return Ok(self.program(started.map_err(|error| error_message(&error))?, Name::Exec(id)));
         }
         let options = StartExecOptions { detach: false, tty: false, output_capacity: Some(PIECE_BYTES) };
-        let started = client.start_exec(&id, Some(options)).await.map_err(|error| told(&error))?;
+        let started = client.start_exec(&id, Some(options)).await.map_err(|error| error_message(&error))?;
         let StartExecResults::Attached { output, input } = started else {
             return Err("the Docker daemon did not attach to the command".to_owned());
         };
@@ -69,14 +69,14 @@ impl ExecClient {
     }
 
     /// Connects a client to the container's main process.
-    pub(crate) async fn attach(&self, asked: &StreamOptions) -> Result<Program, String> {
-        let attached = self.attached(asked).await.map_err(|error| told(&error))?;
+    pub(crate) async fn attach(&self, request: &StreamOptions) -> Result<Program, String> {
+        let attached = self.attached(request).await.map_err(|error| error_message(&error))?;
         Ok(self.program(attached, Name::Container(self.container.clone())))
     }
 
-    async fn attached(&self, asked: &StreamOptions) -> Result<AttachContainerResults, ApiError> {
+    async fn attached(&self, request: &StreamOptions) -> Result<AttachContainerResults, ApiError> {
         let (client, id) = (&self.docker.inner.client, &self.container);
-        let (stdin, stdout, stderr) = (asked.stdin, asked.stdout, asked.stderr || asked.tty);
+        let (stdin, stdout, stderr) = (request.stdin, request.stdout, request.stderr || request.tty);
         // The container's configuration determines whether it has a TTY, regardless of what the client requests.
         let config = client.inspect_container(id, None).await?.config;
         if config.is_some_and(|config| config.tty == Some(true)) {
@@ -110,7 +110,7 @@ fn pieces(
         Ok(LogOutput::StdOut { message } | LogOutput::StdIn { message } | LogOutput::Console { message }) => {
             Ok((logs::Stream::Stdout, message))
         }
-        Err(error) => Err(told(&error)),
+        Err(error) => Err(error_message(&error)),
     });
     pieces.boxed()
 }
@@ -150,7 +150,7 @@ impl Control for Controls {
                     Ok(()) => return,
                     Err(error) => tracing::trace!(%error, "failed to resize terminal; retrying"),
                 }
-                moment(attempt).await;
+                back_off(attempt).await;
             }
         }
         .boxed()
@@ -161,11 +161,11 @@ impl Control for Controls {
             let Name::Exec(id) = &self.name else { return Outcome::Done };
             for attempt in 1..=ATTEMPTS {
                 match self.docker.inner.client.inspect_exec(id).await {
-                    Err(error) => return Outcome::Failed(told(&error)),
+                    Err(error) => return Outcome::Failed(error_message(&error)),
                     Ok(ended) => match ended.exit_code.filter(|_| ended.running != Some(true)) {
                         Some(0) => return Outcome::Done,
                         Some(code) => return Outcome::Exited(code),
-                        None => moment(attempt).await,
+                        None => back_off(attempt).await,
                     },
                 }
             }
@@ -175,6 +175,6 @@ impl Control for Controls {
     }
 }
 
-async fn moment(attempt: u32) {
+async fn back_off(attempt: u32) {
     tokio::time::sleep(Duration::from_millis(u64::from(attempt) * 10)).await;
 }

@@ -44,33 +44,33 @@ impl Cgroup {
 
     /// Parses the `ID:controllers:/path` lines of `/proc/PID/cgroup`.
     fn of_list(list: &str) -> Option<Self> {
-        let place = |wanted: &str| {
+        let path_of = |wanted: &str| {
             list.lines().find_map(|line| {
                 let (_, rest) = line.split_once(':')?;
                 let (kinds, path) = rest.split_once(':')?;
                 kinds.split(',').any(|kind| kind == wanted).then(|| path.trim_start_matches('/'))
             })
         };
-        let below = |kind: &str| place(kind).map(|path| PathBuf::from(ROOT).join(kind).join(path));
+        let below = |kind: &str| path_of(kind).map(|path| PathBuf::from(ROOT).join(kind).join(path));
         match (below("cpuacct"), below("cpu"), below("memory")) {
             (Some(cpuacct), Some(cpu), Some(memory)) => {
                 Some(Self::V1 { cpuacct, cpu, memory, blkio: below("blkio") })
             }
-            _ => place("").map(|path| Self::V2(PathBuf::from(ROOT).join(path))),
+            _ => path_of("").map(|path| Self::V2(PathBuf::from(ROOT).join(path))),
         }
     }
 
     /// The number of processes in the cgroup.
     pub(crate) fn processes(&self) -> u64 {
-        let (Self::V1 { memory: folder, .. } | Self::V2(folder)) = self;
-        read(folder.join("cgroup.procs")).lines().count() as u64
+        let (Self::V1 { memory: directory, .. } | Self::V2(directory)) = self;
+        read(directory.join("cgroup.procs")).lines().count() as u64
     }
 
     /// Swap usage; `None` if the kernel does not account for it.
     pub(crate) fn swap_bytes(&self) -> Option<u64> {
         match self {
             Self::V1 { memory, .. } => found(&read(memory.join("memory.stat")), "total_swap"),
-            Self::V2(folder) => read(folder.join("memory.swap.current")).trim().parse().ok(),
+            Self::V2(directory) => read(directory.join("memory.swap.current")).trim().parse().ok(),
         }
     }
 
@@ -78,7 +78,7 @@ impl Cgroup {
     pub(crate) fn shared_bytes(&self) -> u64 {
         match self {
             Self::V1 { memory, .. } => value(&read(memory.join("memory.stat")), "total_shmem"),
-            Self::V2(folder) => value(&read(folder.join("memory.stat")), "shmem"),
+            Self::V2(directory) => value(&read(directory.join("memory.stat")), "shmem"),
         }
     }
 
@@ -99,9 +99,9 @@ impl Cgroup {
                     cache_bytes: value(&stat, "total_cache"),
                 }
             }
-            Self::V2(folder) => {
-                let (cpu, stat) = (read(folder.join("cpu.stat")), read(folder.join("memory.stat")));
-                let used_bytes: u64 = read(folder.join("memory.current")).trim().parse().unwrap_or(0);
+            Self::V2(directory) => {
+                let (cpu, stat) = (read(directory.join("cpu.stat")), read(directory.join("memory.stat")));
+                let used_bytes: u64 = read(directory.join("memory.current")).trim().parse().unwrap_or(0);
                 Counts {
                     cpu: Duration::from_micros(value(&cpu, "usage_usec")),
                     throttled: Duration::from_micros(value(&cpu, "throttled_usec")),
@@ -159,9 +159,9 @@ mod tests {
 
     #[test]
     fn the_kernels_numbers_are_read() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let write = |at: &Path, name: &str, text: &str| fs::write(at.join(name), text).unwrap();
-        let at = folder.path();
+        let at = directory.path();
         write(
             at,
             "cpu.stat",

@@ -78,9 +78,9 @@ impl Docker {
         crate::security::check_daemon(pod, wanted.declared, &self.inner.security_options)
             .map_err(DockerError::Call)?;
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        files::writable(&files::message_path(&self.inner.folder, uid, name, wanted.attempt))?;
-        let parts = name_parts(&self.inner.folder, &mut wanted.mounts)?;
-        let body = create_request::container(&wanted, &self.inner.folder, &sandbox_name(pod))
+        files::writable(&files::message_path(&self.inner.directory, uid, name, wanted.attempt))?;
+        let parts = bind_sub_paths(&self.inner.directory, &mut wanted.mounts)?;
+        let body = create_request::container(&wanted, &self.inner.directory, &sandbox_name(pod))
             .map_err(DockerError::Call)?;
         let id = self.create(&container_name(pod, name, wanted.attempt), body).await?;
         Ok(CreatedContainer { id, _parts: parts })
@@ -114,7 +114,7 @@ impl Docker {
         logs: LogSink,
         logged: Option<Timestamp>,
     ) -> Result<Container, DockerError> {
-        let message = files::message_path(&self.inner.folder, run.uid, run.name, run.attempt);
+        let message = files::message_path(&self.inner.directory, run.uid, run.name, run.attempt);
         self.follow(found.id, message, logs, logged).await
     }
 
@@ -125,7 +125,7 @@ impl Docker {
         run: Run<'_>,
         logs: LogSink,
     ) -> Result<Container, DockerError> {
-        let message = files::message_path(&self.inner.folder, run.uid, run.name, run.attempt);
+        let message = files::message_path(&self.inner.directory, run.uid, run.name, run.attempt);
         self.follow(id, message, logs, None).await
     }
 
@@ -147,7 +147,7 @@ impl Docker {
         let follower =
             Follower { id: id.clone(), docker: self.clone(), state, logs, logged, message, has_terminal };
         Ok(Container {
-            id: shown(&id),
+            id: prefixed_id(&id),
             docker: self.clone(),
             stop_signal: signal.unwrap_or_else(|| "SIGTERM".to_owned()),
             cgroup: pid.filter(|pid| *pid != 0).and_then(Cgroup::of_process).map(Arc::new),
@@ -308,10 +308,10 @@ impl Follower {
     /// Copies a line that starts with its timestamp, unless `before` shows that it was already copied.
     async fn copy_line(&mut self, writer: &mut Writer, line: &[u8], before: &mut LogCursor) {
         let at = line.iter().position(|byte| *byte == b' ').unwrap_or(line.len());
-        let said = std::str::from_utf8(&line[..at]).ok().and_then(|text| text.parse::<Timestamp>().ok());
-        let Some(said) = said.filter(|said| !before.skips(*said)) else { return };
-        write(&self.logs, writer, said, line.get(at + 1..).unwrap_or_default()).await;
-        self.logged.add(said);
+        let timestamp = std::str::from_utf8(&line[..at]).ok().and_then(|text| text.parse::<Timestamp>().ok());
+        let Some(timestamp) = timestamp.filter(|timestamp| !before.skips(*timestamp)) else { return };
+        write(&self.logs, writer, timestamp, line.get(at + 1..).unwrap_or_default()).await;
+        self.logged.add(timestamp);
     }
 }
 
@@ -322,8 +322,8 @@ async fn finish_log(id: &str, copy: impl Future<Output = ()>) {
     }
 }
 
-async fn write(logs: &LogSink, writer: &mut Writer, said: Timestamp, mut line: &[u8]) {
-    writer.set_time(said);
+async fn write(logs: &LogSink, writer: &mut Writer, timestamp: Timestamp, mut line: &[u8]) {
+    writer.set_time(timestamp);
     while !line.is_empty() {
         match writer.write(line) {
             0 => logs.has_room().await,
@@ -379,12 +379,12 @@ fn time(text: Option<&str>) -> Option<Timestamp> {
     text?.parse::<Timestamp>().ok().filter(|time| *time > Timestamp::UNIX_EPOCH)
 }
 
-pub(crate) fn shown(id: &str) -> String {
+pub(crate) fn prefixed_id(id: &str) -> String {
     format!("docker://{id}")
 }
 
-fn raw(shown: &str) -> &str {
-    shown.trim_start_matches("docker://")
+fn raw(prefixed: &str) -> &str {
+    prefixed.trim_start_matches("docker://")
 }
 
 impl std::fmt::Debug for Container {
@@ -394,7 +394,7 @@ impl std::fmt::Debug for Container {
 }
 
 /// Creates bind mounts for the subpaths among these mounts, since the daemon needs paths rather than descriptors.
-fn name_parts(home: &Path, mounts: &mut [Mount]) -> Result<Vec<BindMount>, DockerError> {
+fn bind_sub_paths(home: &Path, mounts: &mut [Mount]) -> Result<Vec<BindMount>, DockerError> {
     let parts = mounts.iter_mut().filter(|mount| mount.held.is_some()).map(|mount| {
         let part = BindMount::new(home, &mount.host_path);
         let part =
@@ -410,7 +410,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_is_told_in_kubernetes_words() {
+    fn an_exit_is_reported_in_kubernetes_terms() {
         let now = Timestamp::UNIX_EPOCH;
         let state = |code, oom| ContainerState {
             exit_code: Some(code),
@@ -420,14 +420,14 @@ mod tests {
             finished_at: Some("0001-01-01T00:00:00Z".into()),
             ..Default::default()
         };
-        for (last, said, want) in [
+        for (last, termination_message, want) in [
             (Some(state(0, false)), "", (0, Reason::Completed, "e")),
             (Some(state(3, false)), "bye", (3, Reason::Error, "bye")),
             (Some(state(137, true)), "", (137, Reason::OomKilled, "e")),
             (None, "", (137, Reason::Error, "The container was removed")),
         ] {
             let State::Exited { code, reason, message, finished_at, .. } =
-                exited(last, said.into(), now, now)
+                exited(last, termination_message.into(), now, now)
             else {
                 panic!("it has ended")
             };

@@ -101,14 +101,14 @@ fn userns_mode(pod: &Pod) -> Option<String> {
 /// The container that holds the pod's network.
 pub(crate) fn sandbox(pod: &Pod, home: &Path, network: Network) -> ContainerCreateBody {
     let makes_network = network == Network::BySandbox;
-    let rights = ["SYS_ADMIN", "NET_ADMIN", "SETUID", "SETGID"].map(str::to_owned);
+    let capabilities = ["SYS_ADMIN", "NET_ADMIN", "SETUID", "SETGID"].map(str::to_owned);
     let host = HostConfig {
         network_mode: Some(if network == Network::ByDaemon { "none" } else { "host" }.to_owned()),
         ipc_mode: Some(if spec(pod).host_ipc == Some(true) { "host" } else { "shareable" }.to_owned()),
         userns_mode: userns_mode(pod),
         cap_drop: Some(vec!["ALL".to_owned()]),
         // The sandbox drops these capabilities once it has created the network.
-        cap_add: makes_network.then(|| rights.to_vec()),
+        cap_add: makes_network.then(|| capabilities.to_vec()),
         readonly_rootfs: Some(true),
         security_opt: Some(vec!["no-new-privileges".to_owned()]),
         sysctls: Some(sysctls(pod)).filter(|sysctls| !sysctls.is_empty()),
@@ -149,7 +149,7 @@ pub(crate) fn container(
         entrypoint: Some(command.by_ref().take(1).collect()),
         cmd: Some(command.collect()),
         env: Some(env.collect()),
-        working_dir: declared.working_dir.clone().filter(|folder| !folder.is_empty()),
+        working_dir: declared.working_dir.clone().filter(|directory| !directory.is_empty()),
         user,
         stop_signal: declared.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()),
         // Probes determine health, so the image's health check is disabled.
@@ -293,7 +293,7 @@ pub(crate) mod tests {
         image: Image,
         (from, to): (&str, &str),
     ) -> Result<ContainerCreateBody, String> {
-        let folder = Mount {
+        let directory = Mount {
             host_path: from.into(),
             guest_path: to.into(),
             access: Access::ReadOnly,
@@ -307,7 +307,7 @@ pub(crate) mod tests {
             image: &image,
             command: vec!["/bin/x".into(), "a".into()],
             env: vec![("A".into(), "b=c".into())],
-            mounts: vec![folder],
+            mounts: vec![directory],
             limits: Limits { memory: Some(64), cpu_millis: Some(500), cpu_request_millis: 250, oom_score: 7 },
             beside: None,
         };
@@ -345,7 +345,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_the_pod_says_is_what_the_daemon_is_asked_for() {
+    fn the_create_request_follows_the_pod_spec() {
         let security = json!({"securityContext": {"runAsUser": 7, "readOnlyRootFilesystem": true,
             "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"], "add": ["CHOWN"]}}});
         let of_pod = json!({"shareProcessNamespace": true, "securityContext": {"runAsGroup": 8, "fsGroup": 9,
@@ -376,7 +376,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn privilege_folder_and_stop_signal_are_asked_for_only_where_the_container_names_them() {
+    fn privileges_directory_and_stop_signal_are_set_only_if_the_container_specifies_them() {
         let all = json!({"securityContext": {"privileged": true}, "workingDir": "/srv",
             "lifecycle": {"stopSignal": "SIGQUIT"}});
         for (own, want) in [
@@ -402,7 +402,7 @@ pub(crate) mod tests {
 
     #[test]
     fn sysctls_are_set_on_the_sandbox_and_those_of_a_network_need_one_of_the_daemon() {
-        for (name, told, network, mode) in [
+        for (name, expected, network, mode) in [
             ("kernel.shm_rmid_forced", "kernel.shm_rmid_forced", Network::BySandbox, "host"),
             ("net.ipv4.conf.e/1.forwarding", "net.ipv4.conf.e/1.forwarding", Network::ByDaemon, "none"),
             ("net/ipv4/conf/e.1/forwarding", "net.ipv4.conf.e/1.forwarding", Network::ByDaemon, "none"),
@@ -410,7 +410,7 @@ pub(crate) mod tests {
             let pod = pod(json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}), json!({}));
             assert_eq!(Network::of(&pod), network);
             let host = sandbox(&pod, Path::new("/home"), network).host_config.unwrap();
-            assert_eq!(host.sysctls, Some([(told.to_owned(), "1".to_owned())].into()));
+            assert_eq!(host.sysctls, Some([(expected.to_owned(), "1".to_owned())].into()));
             assert_eq!(host.network_mode.as_deref(), Some(mode));
         }
     }

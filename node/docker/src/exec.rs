@@ -9,7 +9,7 @@ use futures::StreamExt;
 use isopod_node_pod::exec::ExecOutput;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use crate::{Docker, told};
+use crate::{Docker, error_message};
 
 /// Maximum output of a probe or hook; the rest is read and discarded.
 const OUTPUT_BYTES: usize = 10 * 1024;
@@ -30,11 +30,11 @@ impl ExecClient {
 
     /// Runs a program to completion, or kills it after `timeout`. `Err` is the reason why it could not be run.
     pub(crate) async fn run(&self, command: &[String], timeout: Duration) -> Result<ExecOutput, String> {
-        let mut made = None;
-        if let Ok(done) = tokio::time::timeout(timeout, self.run_to_end(command, &mut made)).await {
+        let mut exec_id = None;
+        if let Ok(done) = tokio::time::timeout(timeout, self.run_to_end(command, &mut exec_id)).await {
             return done;
         }
-        if let Some(id) = made
+        if let Some(id) = exec_id
             && !matches!(tokio::time::timeout(KILL_TIMEOUT, self.kill(&id)).await, Ok(Some(())))
         {
             tracing::debug!(container = self.container, "failed to kill a command that timed out");
@@ -61,8 +61,12 @@ impl ExecClient {
         i32::try_from(found.pid?).ok().filter(|pid| *pid > 0 && found.running == Some(true))
     }
 
-    /// Stores the exec ID in `made`, so that the caller can kill the program after a timeout.
-    async fn run_to_end(&self, command: &[String], made: &mut Option<String>) -> Result<ExecOutput, String> {
+    /// Stores the exec ID in `exec_id`, so that the caller can kill the program after a timeout.
+    async fn run_to_end(
+        &self,
+        command: &[String],
+        exec_id: &mut Option<String>,
+    ) -> Result<ExecOutput, String> {
         let client = &self.docker.inner.client;
         let config = ExecConfig {
             attach_stdout: Some(true),
@@ -70,19 +74,20 @@ impl ExecClient {
             cmd: Some(command.to_vec()),
             ..Default::default()
         };
-        let id = client.create_exec(&self.container, config).await.map_err(|error| told(&error))?.id;
-        *made = Some(id.clone());
-        let started = client.start_exec(&id, None::<StartExecOptions>).await.map_err(|error| told(&error))?;
+        let id = client.create_exec(&self.container, config).await.map_err(|error| error_message(&error))?.id;
+        *exec_id = Some(id.clone());
+        let started =
+            client.start_exec(&id, None::<StartExecOptions>).await.map_err(|error| error_message(&error))?;
         let StartExecResults::Attached { mut output, .. } = started else {
             return Err("the Docker daemon did not attach to the command".to_owned());
         };
-        let mut said = Vec::new();
+        let mut captured = Vec::new();
         while let Some(piece) = output.next().await {
-            let piece = piece.map(LogOutput::into_bytes).map_err(|error| told(&error))?;
-            said.extend_from_slice(&piece[..piece.len().min(OUTPUT_BYTES - said.len())]);
+            let piece = piece.map(LogOutput::into_bytes).map_err(|error| error_message(&error))?;
+            captured.extend_from_slice(&piece[..piece.len().min(OUTPUT_BYTES - captured.len())]);
         }
-        let ended = client.inspect_exec(&id).await.map_err(|error| told(&error))?;
-        let output = String::from_utf8_lossy(&said).into_owned();
+        let ended = client.inspect_exec(&id).await.map_err(|error| error_message(&error))?;
+        let output = String::from_utf8_lossy(&captured).into_owned();
         Ok(ExecOutput { code: ended.exit_code.unwrap_or(-1), output })
     }
 }

@@ -135,8 +135,8 @@ fn settings(text: &str) -> (Vec<String>, Vec<String>, Vec<String>) {
 /// Writes a file, creating its directory.
 pub(crate) fn write(path: &Path, content: &str) -> Result<(), DockerError> {
     let file = |source| DockerError::File { path: path.to_owned(), source };
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(file)?;
+    if let Some(directory) = path.parent() {
+        std::fs::create_dir_all(directory).map_err(file)?;
     }
     std::fs::write(path, content).map_err(file)
 }
@@ -160,8 +160,8 @@ pub(crate) fn message(path: &Path) -> String {
 }
 
 /// The path of the termination message of one run of a container.
-pub(crate) fn message_path(folder: &Path, uid: &str, container: &str, attempt: u32) -> PathBuf {
-    folder.join(uid).join(format!("{container}-{attempt}"))
+pub(crate) fn message_path(directory: &Path, uid: &str, container: &str, attempt: u32) -> PathBuf {
+    directory.join(uid).join(format!("{container}-{attempt}"))
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use k8s_openapi::api::core::v1::ContainerImage;
 use tokio::time::Instant;
 use tokio_util::io::ReaderStream;
 
-use crate::pull::{PullMonitor, SILENCE};
-use crate::{Docker, DockerError, PING_TIMEOUT, is_missing, told};
+use crate::pull::{PullMonitor, STALL_TIMEOUT};
+use crate::{Docker, DockerError, PING_TIMEOUT, error_message, is_missing};
 
 /// Maximum names per image in a Node's status, as upstream.
 const NAMES: usize = 5;
@@ -61,17 +61,17 @@ impl Docker {
         Some(all.into_iter().filter_map(|one| listed(one.repo_tags, one.repo_digests, one.size)).collect())
     }
 
-    /// Pulls an image through the daemon, trying each of `logins` until one is accepted. `tell` receives progress
-    /// messages during a long pull.
+    /// Pulls an image through the daemon, trying each of `logins` until one is accepted. `on_progress` receives
+    /// progress messages during a long pull.
     pub async fn pull(
         &self,
         name: &str,
         logins: &[Login],
-        tell: impl Fn(String),
+        on_progress: impl Fn(String),
     ) -> Result<Image, PullError> {
         let mut logins = logins.iter();
         loop {
-            match self.pull_as(name, logins.next(), &tell).await {
+            match self.pull_as(name, logins.next(), &on_progress).await {
                 // The daemon reports a denial only as text, which differs between registries.
                 Err(PullError::Refused(_)) if !logins.as_slice().is_empty() => {}
                 other => return other,
@@ -83,7 +83,7 @@ impl Docker {
         &self,
         name: &str,
         login: Option<&Login>,
-        tell: impl Fn(String),
+        on_progress: impl Fn(String),
     ) -> Result<Image, PullError> {
         let credentials = login.map(|login| DockerCredentials {
             username: Some(login.user.clone()),
@@ -101,14 +101,14 @@ impl Docker {
         let mut progress = self.inner.client.create_image(Some(options), None, credentials);
         let mut watch = PullMonitor::new(Instant::now());
         loop {
-            let Ok(step) = tokio::time::timeout(SILENCE, progress.next()).await else {
-                let silence = SILENCE.as_secs();
+            let Ok(step) = tokio::time::timeout(STALL_TIMEOUT, progress.next()).await else {
+                let silence = STALL_TIMEOUT.as_secs();
                 return Err(PullError::Unavailable(format!("no response for {silence} seconds")));
             };
             let Some(step) = step else { break };
             let now = Instant::now();
-            watch.see(&step.map_err(refused)?, self.free_bytes(), now).map_err(PullError::Refused)?;
-            watch.news(now).into_iter().for_each(&tell);
+            watch.observe(&step.map_err(refused)?, self.free_bytes(), now).map_err(PullError::Refused)?;
+            watch.progress_message(now).into_iter().for_each(&on_progress);
         }
         self.pulled(name).await
     }
@@ -174,7 +174,7 @@ fn listed(mut tags: Vec<String>, mut digests: Vec<String>, size: i64) -> Option<
 }
 
 fn refused(error: ApiError) -> PullError {
-    let text = told(&error);
+    let text = error_message(&error);
     let text = match &error {
         // Errors during a pull arrive in the progress stream.
         ApiError::DockerStreamError { error } => error.clone(),
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_told_from_tags() {
+    fn names_are_split_from_tags() {
         for (name, want) in [
             ("nginx", ("nginx", "latest")),
             ("nginx:1", ("nginx", "1")),

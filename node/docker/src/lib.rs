@@ -73,8 +73,8 @@ pub enum Choice {
 
 impl Choice {
     /// Parses the user's setting: a socket, `none`, or no value, which selects the default socket if it exists.
-    pub fn of(said: Option<&str>) -> Self {
-        match said {
+    pub fn of(setting: Option<&str>) -> Self {
+        match setting {
             Some("none") => Self::Never,
             Some(elsewhere) if elsewhere.contains("://") && !elsewhere.starts_with("unix://") => {
                 tracing::warn!(
@@ -100,7 +100,7 @@ struct Inner {
     client: bollard::Docker,
     socket: PathBuf,
     /// The directory for files mounted into containers. It also distinguishes this node's containers from others.
-    folder: PathBuf,
+    directory: PathBuf,
     /// The daemon's data root, where it stores images.
     data: PathBuf,
     version: String,
@@ -154,12 +154,12 @@ pub enum DockerError {
 
 impl From<ApiError> for DockerError {
     fn from(error: ApiError) -> Self {
-        Self::Call(told(&error))
+        Self::Call(error_message(&error))
     }
 }
 
 /// The daemon's error message, without the client library's wrapping.
-fn told(error: &ApiError) -> String {
+fn error_message(error: &ApiError) -> String {
     match error {
         ApiError::DockerResponseServerError { message, .. } => message.clone(),
         other => {
@@ -183,11 +183,13 @@ pub struct Found {
 }
 
 impl Docker {
-    /// Connects to the daemon at `socket`. Files for containers are stored in `folder`, and pods' network namespaces
+    /// Connects to the daemon at `socket`. Files for containers are stored in `directory`, and pods' network namespaces
     /// are registered in `local`.
-    pub async fn connect(socket: &Path, folder: PathBuf, local: LocalPods) -> Result<Self, DockerError> {
-        let unreachable =
-            |error: ApiError| DockerError::Unreachable { socket: socket.to_owned(), reason: told(&error) };
+    pub async fn connect(socket: &Path, directory: PathBuf, local: LocalPods) -> Result<Self, DockerError> {
+        let unreachable = |error: ApiError| DockerError::Unreachable {
+            socket: socket.to_owned(),
+            reason: error_message(&error),
+        };
         let path = socket.to_string_lossy();
         let client = bollard::Docker::connect_with_unix(&path, CALL_SECONDS, bollard::API_DEFAULT_VERSION);
         let client = client.map_err(unreachable)?.negotiate_version().await.map_err(unreachable)?;
@@ -203,12 +205,12 @@ impl Docker {
         let remaps_users = info.security_options.iter().flatten().any(|option| option == "name=userns");
         let entered = NetNs::may_enter().await;
         entered.map_err(|error| DockerError::NotAllowed { reason: error.to_string() })?;
-        let file = |source| DockerError::File { path: folder.clone(), source };
-        std::fs::create_dir_all(&folder).map_err(file)?;
-        let folder = std::fs::canonicalize(&folder).map_err(file)?;
-        bind_mount::forget_all(&folder).map_err(file)?;
+        let file = |source| DockerError::File { path: directory.clone(), source };
+        std::fs::create_dir_all(&directory).map_err(file)?;
+        let directory = std::fs::canonicalize(&directory).map_err(file)?;
+        bind_mount::forget_all(&directory).map_err(file)?;
         let inner = Inner {
-            folder,
+            directory,
             data: info.docker_root_dir.unwrap_or_default().into(),
             client,
             socket: socket.to_owned(),
@@ -221,7 +223,7 @@ impl Docker {
             renewals: Mutex::default(),
         };
         let docker = Self { inner: Arc::new(inner) };
-        docker.recall().await?;
+        docker.load_existing_pods().await?;
         Ok(docker)
     }
 
@@ -236,7 +238,7 @@ impl Docker {
     }
 
     /// Records the pods that have containers from a previous run of the agent.
-    async fn recall(&self) -> Result<(), DockerError> {
+    async fn load_existing_pods(&self) -> Result<(), DockerError> {
         for (uid, ..) in self.listed(&[]).await? {
             lock(&self.inner.pods).entry(uid).or_default();
         }
@@ -268,9 +270,9 @@ impl Docker {
     /// Removes the sandbox of a terminated pod. Its other containers remain for inspection.
     pub async fn end_sandbox(&self, pod: &Pod) -> Result<(), DockerError> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let Some(place) = lock(&self.inner.pods).get(uid).cloned() else { return Ok(()) };
-        let mut place = place.lock().await;
-        *place = None;
+        let Some(slot) = lock(&self.inner.pods).get(uid).cloned() else { return Ok(()) };
+        let mut slot = slot.lock().await;
+        *slot = None;
         self.remove(&names::sandbox_name(pod)).await
     }
 
@@ -285,10 +287,10 @@ impl Docker {
         }
         lock(&self.inner.pods).remove(uid);
         lock(&self.inner.renewals).remove(uid);
-        let folder = self.pod_folder(uid);
-        match tokio::fs::remove_dir_all(&folder).await {
+        let directory = self.pod_folder(uid);
+        match tokio::fs::remove_dir_all(&directory).await {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                Err(DockerError::File { path: folder, source })
+                Err(DockerError::File { path: directory, source })
             }
             _ => Ok(()),
         }
@@ -296,7 +298,7 @@ impl Docker {
 
     /// The directory with the pod's `/etc/hosts`, `/etc/resolv.conf` and termination message files.
     pub fn pod_folder(&self, uid: &str) -> PathBuf {
-        self.inner.folder.join(uid)
+        self.inner.directory.join(uid)
     }
 
     /// The UIDs of pods that are not in `known` and have, or may have, containers in the daemon.
@@ -307,7 +309,7 @@ impl Docker {
     /// The size of the writable layer of each of this node's containers, including exited ones, by pod UID and
     /// container ID.
     pub async fn written(&self) -> Result<HashMap<String, HashMap<String, u64>>, DockerError> {
-        let own = vec![format!("{HOME}={}", self.inner.folder.display())];
+        let own = vec![format!("{HOME}={}", self.inner.directory.display())];
         let filters = Some(HashMap::from([("label".to_owned(), own)]));
         let options = ListContainersOptions { all: true, size: true, filters, ..Default::default() };
         let all = self.inner.client.list_containers(Some(options)).await?;
@@ -316,14 +318,14 @@ impl Docker {
         });
         let mut written: HashMap<_, HashMap<_, _>> = HashMap::new();
         for (uid, id, bytes) in sizes {
-            written.entry(uid).or_default().insert(container::shown(&id), bytes);
+            written.entry(uid).or_default().insert(container::prefixed_id(&id), bytes);
         }
         Ok(written)
     }
 
     /// Lists this node's containers with these labels, as pod UID, container ID, and whether it was never started.
     async fn listed(&self, labels: &[String]) -> Result<Vec<(String, String, bool)>, DockerError> {
-        let mut wanted = vec![format!("{HOME}={}", self.inner.folder.display())];
+        let mut wanted = vec![format!("{HOME}={}", self.inner.directory.display())];
         wanted.extend_from_slice(labels);
         let filters = Some(HashMap::from([("label".to_owned(), wanted)]));
         let options = ListContainersOptions { all: true, filters, ..Default::default() };

@@ -20,9 +20,9 @@ impl LogCursor {
     }
 
     /// Notes that a record was copied.
-    pub(crate) fn add(&mut self, said: Timestamp) {
-        match Some(said).cmp(&self.time) {
-            Ordering::Greater => *self = Self { time: Some(said), records: 1 },
+    pub(crate) fn add(&mut self, timestamp: Timestamp) {
+        match Some(timestamp).cmp(&self.time) {
+            Ordering::Greater => *self = Self { time: Some(timestamp), records: 1 },
             Ordering::Equal => self.records = self.records.saturating_add(1),
             Ordering::Less => {}
         }
@@ -30,12 +30,12 @@ impl LogCursor {
 
     /// Whether the next record of a re-read log precedes this position. This counts the records down, so call it on a
     /// copy.
-    pub(crate) fn skips(&mut self, said: Timestamp) -> bool {
-        if Some(said) == self.time && self.records > 0 {
+    pub(crate) fn skips(&mut self, timestamp: Timestamp) -> bool {
+        if Some(timestamp) == self.time && self.records > 0 {
             self.records -= 1;
             return true;
         }
-        Some(said) < self.time
+        Some(timestamp) < self.time
     }
 }
 
@@ -48,11 +48,11 @@ mod tests {
         let log = [1, 2, 2, 2, 3].map(|second| Timestamp::from_second(second).unwrap());
         for cut in 0..=log.len() {
             let mut logged = LogCursor::up_to(None);
-            log[..cut].iter().for_each(|said| logged.add(*said));
-            let rest: Vec<_> = log.into_iter().filter(|said| !logged.skips(*said)).collect();
+            log[..cut].iter().for_each(|timestamp| logged.add(*timestamp));
+            let rest: Vec<_> = log.into_iter().filter(|timestamp| !logged.skips(*timestamp)).collect();
             assert_eq!(rest, &log[cut..]);
         }
         let mut found = LogCursor::up_to(Some(log[1]));
-        assert_eq!(log.map(|said| found.skips(said)), [true, true, true, true, false]);
+        assert_eq!(log.map(|timestamp| found.skips(timestamp)), [true, true, true, true, false]);
     }
 }

@@ -12,13 +12,13 @@ use tokio::time::Instant;
 /// Size limit for a layer whose size the registry does not report.
 const UNSIZED_BYTES: u64 = 512 << 20;
 /// If the daemon reports no progress for this long, the registry is considered unresponsive.
-pub(crate) const SILENCE: Duration = Duration::from_secs(180);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 /// The interval over which the download rate is measured.
 const WINDOW: Duration = Duration::from_secs(60);
 /// A pull is aborted if it downloads fewer bytes than this per interval.
-const LEAST_BYTES: u64 = 512 << 10;
+const MIN_BYTES: u64 = 512 << 10;
 /// Delay before the first progress report of a long pull. The interval doubles after each report.
-const TOLD_AFTER: Duration = Duration::from_secs(15);
+const FIRST_REPORT_AFTER: Duration = Duration::from_secs(15);
 
 /// The state of a pull in progress.
 pub(crate) struct PullMonitor {
@@ -26,19 +26,19 @@ pub(crate) struct PullMonitor {
     layers: HashMap<String, (u64, u64)>,
     /// The start of the current interval, and the bytes downloaded by then.
     window: (Instant, u64),
-    tell_at: Instant,
-    tell_again_after: Duration,
+    report_at: Instant,
+    report_interval: Duration,
 }
 
 impl PullMonitor {
     pub(crate) fn new(now: Instant) -> Self {
-        let (tell_at, tell_again_after) = (now + TOLD_AFTER, TOLD_AFTER * 2);
-        Self { layers: HashMap::new(), window: (now, 0), tell_at, tell_again_after }
+        let (report_at, report_interval) = (now + FIRST_REPORT_AFTER, FIRST_REPORT_AFTER * 2);
+        Self { layers: HashMap::new(), window: (now, 0), report_at, report_interval }
     }
 
     /// Processes a progress report. An error is the reason to abort the pull. `free` is the free space on the daemon's
     /// disk.
-    pub(crate) fn see(&mut self, step: &CreateImageInfo, free: u64, now: Instant) -> Result<(), String> {
+    pub(crate) fn observe(&mut self, step: &CreateImageInfo, free: u64, now: Instant) -> Result<(), String> {
         let is_download = step.status.as_deref() == Some("Downloading");
         let (Some(layer), true) = (&step.id, is_download) else {
             // Layers are unpacked sequentially, so a lack of downloads meanwhile does not indicate a stall.
@@ -62,8 +62,8 @@ impl PullMonitor {
         let (since, before) = self.window;
         if now - since >= WINDOW {
             let there = self.downloaded();
-            if there.saturating_sub(before) < LEAST_BYTES {
-                let least = LEAST_BYTES / WINDOW.as_secs();
+            if there.saturating_sub(before) < MIN_BYTES {
+                let least = MIN_BYTES / WINDOW.as_secs();
                 return Err(format!("the registry is sending less than {least} bytes per second"));
             }
             self.window = (now, there);
@@ -72,12 +72,12 @@ impl PullMonitor {
     }
 
     /// Returns a progress message, if one is due.
-    pub(crate) fn news(&mut self, now: Instant) -> Option<String> {
-        if now < self.tell_at {
+    pub(crate) fn progress_message(&mut self, now: Instant) -> Option<String> {
+        if now < self.report_at {
             return None;
         }
-        self.tell_at = now + self.tell_again_after;
-        self.tell_again_after *= 2;
+        self.report_at = now + self.report_interval;
+        self.report_interval *= 2;
         let all: u64 = self.layers.values().map(|(here, all)| all.max(here)).sum();
         let in_mib = |bytes: u64| bytes.div_ceil(1 << 20);
         Some(format!("{} of {} MiB so far", in_mib(self.downloaded()), in_mib(all)))
@@ -107,40 +107,42 @@ mod tests {
     }
 
     #[test]
-    fn an_honest_pull_goes_on_and_is_told_of_ever_more_rarely() {
+    fn a_healthy_pull_continues_and_reports_progress_with_backoff() {
         let start = Instant::now();
         let mut watch = PullMonitor::new(start);
-        let mut told = Vec::new();
+        let mut reports = Vec::new();
         for second in 0..300 {
             let now = start + Duration::from_secs(second);
             let here = i64::try_from(second).unwrap() * MIB;
-            watch.see(&step("Downloading", "a", here, 300 * MIB), 1 << 40, now).unwrap();
-            told.extend(watch.news(now).map(|news| (second, news)));
+            watch.observe(&step("Downloading", "a", here, 300 * MIB), 1 << 40, now).unwrap();
+            reports.extend(watch.progress_message(now).map(|progress_message| (second, progress_message)));
         }
-        let at: Vec<u64> = told.iter().map(|(second, _)| *second).collect();
+        let at: Vec<u64> = reports.iter().map(|(second, _)| *second).collect();
         assert_eq!(at, [15, 45, 105, 225]);
-        assert_eq!(told[0].1, "15 of 300 MiB so far");
+        assert_eq!(reports[0].1, "15 of 300 MiB so far");
         // Unpacking may be slow.
         let later = start + Duration::from_secs(9000);
-        watch.see(&step("Extracting", "a", 1, 300 * MIB), 1 << 40, later).unwrap();
-        watch.see(&step("Downloading", "b", 1, 300 * MIB), 1 << 40, later + WINDOW / 2).unwrap();
+        watch.observe(&step("Extracting", "a", 1, 300 * MIB), 1 << 40, later).unwrap();
+        watch.observe(&step("Downloading", "b", 1, 300 * MIB), 1 << 40, later + WINDOW / 2).unwrap();
     }
 
     #[test]
     fn what_never_ends_is_given_up() {
         let start = Instant::now();
-        let said = |steps: &[(u64, CreateImageInfo)]| {
+        let error_of = |steps: &[(u64, CreateImageInfo)]| {
             let mut watch = PullMonitor::new(start);
             let mut seen = steps
                 .iter()
-                .map(|(second, step)| watch.see(step, 1 << 30, start + Duration::from_secs(*second)));
+                .map(|(second, step)| watch.observe(step, 1 << 30, start + Duration::from_secs(*second)));
             seen.find_map(Result::err).unwrap_or_default()
         };
-        let long = said(&[(0, step("Downloading", "a", 9, 10)), (1, step("Downloading", "a", 11, 10))]);
+        let long = error_of(&[(0, step("Downloading", "a", 9, 10)), (1, step("Downloading", "a", 11, 10))]);
         assert_eq!(long, "layer a is too large: the registry sent more than 10 bytes");
-        assert!(said(&[(0, step("Downloading", "a", 513 * MIB, 0))]).contains("is too large"));
-        assert!(said(&[(0, step("Downloading", "a", 0, 2048 * MIB))]).contains("disk has 1073741824 free"));
+        assert!(error_of(&[(0, step("Downloading", "a", 513 * MIB, 0))]).contains("is too large"));
+        assert!(
+            error_of(&[(0, step("Downloading", "a", 0, 2048 * MIB))]).contains("disk has 1073741824 free")
+        );
         let drip: Vec<_> = (0..99).map(|n| (n, step("Downloading", "a", n as i64, MIB))).collect();
-        assert_eq!(said(&drip), "the registry is sending less than 8738 bytes per second");
+        assert_eq!(error_of(&drip), "the registry is sending less than 8738 bytes per second");
     }
 }

@@ -59,15 +59,15 @@ impl Docker {
     ) -> Result<Arc<Sandbox>, DockerError> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let is_new = !self.knows(&uid);
-        let place = lock(&self.inner.pods).entry(uid.clone()).or_default().clone();
-        let mut place = place.lock().await;
-        if let Some(known) = &*place
+        let slot = lock(&self.inner.pods).entry(uid.clone()).or_default().clone();
+        let mut slot = slot.lock().await;
+        if let Some(known) = &*slot
             && self.pid(&known.id).await? == Some(known.pid)
         {
             return Ok(known.clone());
         }
         // Drop the old network first: an address can have only one.
-        if place.take().is_some() {
+        if slot.take().is_some() {
             *lock(&self.inner.renewals).entry(uid.clone()).or_default() += 1;
         }
         self.write_files(pod, address)?;
@@ -108,7 +108,7 @@ impl Docker {
         };
         let watcher = tokio::spawn(self.clone().watch_sandbox(uid, id.clone(), has_killed));
         let sandbox = Arc::new(Sandbox { id, pid, network, _watcher: AbortOnDropHandle::new(watcher) });
-        *place = Some(sandbox.clone());
+        *slot = Some(sandbox.clone());
         Ok(sandbox)
     }
 
@@ -121,10 +121,10 @@ impl Docker {
     async fn watch_sandbox(self, uid: String, id: String, has_killed: impl Fn() + Send + 'static) {
         loop {
             container::end(&self, &id).await;
-            let Some(place) = lock(&self.inner.pods).get(&uid).cloned() else { return };
+            let Some(slot) = lock(&self.inner.pods).get(&uid).cloned() else { return };
             // Hold the lock, so that no container starts in a new sandbox meanwhile.
-            let place = place.lock().await;
-            if place.as_ref().is_none_or(|current| current.id != id) {
+            let slot = slot.lock().await;
+            if slot.as_ref().is_none_or(|current| current.id != id) {
                 return;
             }
             match self.end_containers(&uid).await {
@@ -134,7 +134,7 @@ impl Docker {
                     tracing::warn!(sandbox = id, %error, "failed to stop the containers of an exited sandbox")
                 }
             }
-            drop(place);
+            drop(slot);
             tokio::time::sleep(container::RETRY).await;
         }
     }
@@ -156,11 +156,14 @@ impl Docker {
     }
 
     fn write_files(&self, pod: &Pod, address: IpAddr) -> Result<(), DockerError> {
-        let folder = self.inner.folder.join(pod.metadata.uid.as_deref().unwrap_or_default());
+        let directory = self.inner.directory.join(pod.metadata.uid.as_deref().unwrap_or_default());
         // Either file may be missing on the host.
         let of_machine = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        files::write(&folder.join("hosts"), &files::hosts(pod, address, || of_machine("/etc/hosts")))?;
-        files::write(&folder.join("resolv.conf"), &files::resolv_conf(pod, || of_machine("/etc/resolv.conf")))
+        files::write(&directory.join("hosts"), &files::hosts(pod, address, || of_machine("/etc/hosts")))?;
+        files::write(
+            &directory.join("resolv.conf"),
+            &files::resolv_conf(pod, || of_machine("/etc/resolv.conf")),
+        )
     }
 
     /// The PID of a container; `None` if it is not running.
@@ -219,7 +222,7 @@ impl Docker {
         network: Network,
         is_made: Option<Sender<()>>,
     ) -> Result<(String, u32), DockerError> {
-        let body = create_request::sandbox(pod, &self.inner.folder, network);
+        let body = create_request::sandbox(pod, &self.inner.directory, network);
         let id = match self.create(name, body.clone()).await {
             Err(DockerError::Call(message)) if message.contains("No such image") => {
                 self.load_pause().await?;
@@ -262,7 +265,7 @@ impl Docker {
     ) -> Result<String, DockerError> {
         // Without the capability, as inside some containers, a container with a negative OOM score would fail to start.
         let score = body.host_config.as_mut().and_then(|host| host.oom_score_adj.as_mut());
-        if let Some(score) = score.filter(|_| !may_spare()) {
+        if let Some(score) = score.filter(|_| !may_lower_oom_score()) {
             *score = (*score).max(0);
         }
         let options = CreateContainerOptions { name: Some(name.to_owned()), ..Default::default() };
@@ -271,7 +274,7 @@ impl Docker {
 }
 
 /// Whether this process may set a negative OOM score adjustment.
-fn may_spare() -> bool {
+fn may_lower_oom_score() -> bool {
     capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_RESOURCE))
 }
 

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_run_with_other_rights_is_refused() {
+    fn a_container_that_would_run_with_other_privileges_is_rejected() {
         let plain = json!({});
         for (pod, own, why) in [
             (json!({"hostUsers": false}), plain.clone(), "hostUsers: false"),
@@ -239,15 +239,15 @@ mod tests {
     }
 
     #[test]
-    fn labels_and_profiles_are_told_to_the_daemon() {
+    fn labels_and_profiles_are_passed_to_the_daemon() {
         let of_pod = json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"},
             "seLinuxOptions": {"level": "s0:c1"}}});
         let own =
             json!({"securityContext": {"appArmorProfile": {"type": "Localhost", "localhostProfile": "x"}}});
-        let told = |own| {
+        let options_for = |own| {
             made(of_pod.clone(), own, Image::default()).unwrap().host_config.unwrap().security_opt.unwrap()
         };
-        assert_eq!(told(json!({})), ["apparmor=unconfined", "label=level:s0:c1"]);
-        assert_eq!(told(own), ["apparmor=x", "label=level:s0:c1"]);
+        assert_eq!(options_for(json!({})), ["apparmor=unconfined", "label=level:s0:c1"]);
+        assert_eq!(options_for(own), ["apparmor=x", "label=level:s0:c1"]);
     }
 }

@@ -63,10 +63,10 @@ pub(crate) async fn connect(
 async fn upgrade(socket: &Path, request: Request<Full<Bytes>>) -> Result<Upgraded, ApiError> {
     let stream = UnixStream::connect(socket).await?;
     let (mut sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await?;
-    let answer = async move { upgraded(sender.send_request(request).await?).await };
+    let outcome = async move { upgraded(sender.send_request(request).await?).await };
     // The connection future ends on upgrade or when the sender is dropped. Its errors are reported through the
     // response.
-    tokio::join!(answer, connection.with_upgrades()).0
+    tokio::join!(outcome, connection.with_upgrades()).0
 }
 
 async fn upgraded(response: Response<Incoming>) -> Result<Upgraded, ApiError> {
@@ -79,15 +79,15 @@ async fn expected(wanted: StatusCode, response: Response<Incoming>) -> Result<Re
     if status == wanted {
         return Ok(response);
     }
-    let said = response.into_body().collect().await?.to_bytes();
-    let json: serde_json::Value = serde_json::from_slice(&said).unwrap_or_default();
-    let message = json["message"].as_str().map_or_else(|| String::from_utf8_lossy(&said), Into::into);
+    let body = response.into_body().collect().await?.to_bytes();
+    let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let message = json["message"].as_str().map_or_else(|| String::from_utf8_lossy(&body), Into::into);
     Err(ApiError::DockerResponseServerError { status_code: status.as_u16(), message: message.into_owned() })
 }
 
 async fn in_time<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
-    let answer = tokio::time::timeout(Duration::from_secs(CALL_SECONDS), call).await;
-    answer.unwrap_or(Err(ApiError::RequestTimeoutError))
+    let outcome = tokio::time::timeout(Duration::from_secs(CALL_SECONDS), call).await;
+    outcome.unwrap_or(Err(ApiError::RequestTimeoutError))
 }
 
 /// Follows a container's log, starting at the second `since`. Each chunk is a line or part of a long one, and starts

@@ -16,11 +16,12 @@ impl Cgroup {
     pub(crate) fn disks(&self) -> Vec<DiskUsage> {
         let used = match self {
             Self::V1 { blkio, .. } => {
-                let text = |name| blkio.as_ref().map(|folder| read(folder.join(name))).unwrap_or_default();
+                let text =
+                    |name| blkio.as_ref().map(|directory| read(directory.join(name))).unwrap_or_default();
                 let operations = text("blkio.throttle.io_serviced_recursive");
                 v1(&operations, &text("blkio.throttle.io_service_bytes_recursive"))
             }
-            Self::V2(folder) => v2(&read(folder.join("io.stat"))),
+            Self::V2(directory) => v2(&read(directory.join("io.stat"))),
         };
         // The kernel also lists unused disks.
         let used = used.into_iter().filter(|(_, used)| *used != DiskUsage::default());
@@ -84,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions_tell_the_same_of_a_disk() {
+    fn both_versions_report_the_same_disk_usage() {
         let used =
             DiskUsage { reads: 2, read_bytes: 8192, writes: 1, written_bytes: 512, ..DiskUsage::default() };
         let want = ByNumbers::from([("8:0".to_owned(), used)]);
