@@ -16,7 +16,7 @@ use crate::Image;
 
 /// The store: blobs in `blobs/`, resolved references in `references/`, and incomplete files in `partial/`.
 pub(crate) struct Blobs {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// Why a blob was not stored.
@@ -35,19 +35,19 @@ pub(crate) enum WriteError {
 }
 
 impl Blobs {
-    pub(crate) fn open(folder: PathBuf) -> io::Result<Self> {
+    pub(crate) fn open(directory: PathBuf) -> io::Result<Self> {
         // Remove files left by a killed process.
-        remove(&folder.join("partial"))?;
+        remove(&directory.join("partial"))?;
         for name in ["blobs", "references", "partial"] {
-            fs::create_dir_all(folder.join(name))?;
+            fs::create_dir_all(directory.join(name))?;
         }
-        Ok(Self { folder })
+        Ok(Self { directory })
     }
 
     /// Reads the resolved references whose blobs still exist.
     pub(crate) fn references(&self) -> io::Result<Vec<Image>> {
         let mut images = Vec::new();
-        for file in fs::read_dir(self.folder.join("references"))? {
+        for file in fs::read_dir(self.directory.join("references"))? {
             let text = fs::read(file?.path())?;
             // Skip unreadable entries: the reference is simply resolved again.
             let Ok(image) = serde_json::from_slice::<Image>(&text) else { continue };
@@ -68,7 +68,7 @@ impl Blobs {
 
     /// The paths of all blobs.
     pub(crate) fn all(&self) -> io::Result<Vec<PathBuf>> {
-        fs::read_dir(self.folder.join("blobs"))?.map(|blob| Ok(blob?.path())).collect()
+        fs::read_dir(self.directory.join("blobs"))?.map(|blob| Ok(blob?.path())).collect()
     }
 
     pub(crate) fn has(&self, digest: &str) -> bool {
@@ -103,13 +103,13 @@ impl Blobs {
     where
         S: Stream<Item = io::Result<Bytes>> + Unpin,
     {
-        let mut file = tokio::fs::File::from_std(self.nameless().map_err(WriteError::Disk)?);
+        let mut file = tokio::fs::File::from_std(self.anonymous_file().map_err(WriteError::Disk)?);
         receive(&mut file, digest, stream, limit).await?;
         Ok(file.into_std().await)
     }
 
     /// Creates an anonymous file, which is deleted when its last handle closes.
-    pub(crate) fn nameless(&self) -> io::Result<fs::File> {
+    pub(crate) fn anonymous_file(&self) -> io::Result<fs::File> {
         let path = self.partial();
         let file = fs::File::options().read(true).write(true).create_new(true).open(&path)?;
         fs::remove_file(&path)?;
@@ -120,18 +120,18 @@ impl Blobs {
     pub(crate) fn path(&self, digest: &str) -> Option<PathBuf> {
         let hex = digest.strip_prefix("sha256:")?;
         let valid = hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        valid.then(|| self.folder.join("blobs").join(hex))
+        valid.then(|| self.directory.join("blobs").join(hex))
     }
 
     /// The path of the file that stores a reference's resolution.
     pub(crate) fn reference(&self, reference: &str) -> PathBuf {
         let name = format!("{}.json", hex(&Sha256::digest(reference.as_bytes())));
-        self.folder.join("references").join(name)
+        self.directory.join("references").join(name)
     }
 
     /// An unused path for an incomplete file or directory.
     pub(crate) fn partial(&self) -> PathBuf {
-        self.folder.join("partial").join(uuid::Uuid::new_v4().to_string())
+        self.directory.join("partial").join(uuid::Uuid::new_v4().to_string())
     }
 }
 

@@ -117,7 +117,7 @@ impl Images {
 
 impl Pull<'_> {
     /// Calls `fill` to unpack into an empty directory, and stores the result under the image's ID.
-    async fn keep_bundle(
+    async fn store_bundle(
         &self,
         id: &str,
         fill: impl AsyncFnOnce(PathBuf) -> Result<Bundle, ImageError>,

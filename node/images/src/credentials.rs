@@ -99,7 +99,7 @@ impl Credentials {
     fn add(&mut self, name: &str, entries: BTreeMap<String, Entry>) -> Result<(), CredentialsError> {
         let mut outcome = Ok(());
         for (server, entry) in entries {
-            let (host, path) = place_of(&server);
+            let (host, path) = host_and_path(&server);
             let (host, path) = (host.to_owned(), path.to_owned());
             let identity_token = entry.identitytoken.clone().filter(|token| !token.is_empty());
             let Some((user, password)) = entry.login() else {
@@ -156,7 +156,8 @@ impl Login {
         let host_fits = port == wanted_port
             && labels.len() == patterns.len()
             && patterns.iter().zip(labels).all(|(pattern, label)| fits(pattern, label));
-        (host_fits || self.host == usual_name(image.registry())) && image.repository().starts_with(&self.path)
+        (host_fits || self.host == canonical_host(image.registry()))
+            && image.repository().starts_with(&self.path)
     }
 }
 
@@ -174,18 +175,18 @@ impl Entry {
 
 /// Splits a server into host and path. An API version is not part of the path, as in Docker Hub's
 /// `https://index.docker.io/v1/`.
-fn place_of(server: &str) -> (&str, &str) {
-    let place = server.trim_start_matches("https://").trim_start_matches("http://");
-    let (host, path) = place.split_once('/').unwrap_or((place, ""));
+fn host_and_path(server: &str) -> (&str, &str) {
+    let location = server.trim_start_matches("https://").trim_start_matches("http://");
+    let (host, path) = location.split_once('/').unwrap_or((location, ""));
     let path = match path.split_once('/').unwrap_or((path, "")) {
         ("v1" | "v2", rest) => rest,
         _ => path,
     };
-    (usual_name(host), path)
+    (canonical_host(host), path)
 }
 
 /// Normalizes Docker Hub's three host names.
-pub(crate) fn usual_name(host: &str) -> &str {
+pub(crate) fn canonical_host(host: &str) -> &str {
     match host {
         "index.docker.io" | "registry-1.docker.io" => "docker.io",
         host => host,
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_entry_costs_no_other() {
+    fn an_invalid_entry_does_not_affect_the_others() {
         let mut credentials = Credentials::default();
         let json = br#"{"auths": {"a.io": {"auth": "?"}, "b.io": {"username": "u", "password": "p"}}}"#;
         assert!(credentials.add_docker_config("s", json).is_err());
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_secret_is_told_without_its_content() {
+    fn an_invalid_secret_is_reported_without_its_content() {
         let mut credentials = Credentials::default();
         let json = br#"{"auths": {"x": {"auth": "c2VjcmV0"}}}"#;
         let error = credentials.add_docker_config("s", json).unwrap_err();

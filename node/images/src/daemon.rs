@@ -84,12 +84,15 @@ impl Images {
     pub async fn load_with(&self, name: &str, credentials: Credentials, daemon: impl Daemon) -> Loaded {
         let (images, own, key) = (self.clone(), name.to_owned(), (name.to_owned(), credentials.clone()));
         let load = async move {
-            images.in_time(&own, Box::pin(images.give(&own, &credentials, &daemon))).await.map_err(Arc::new)
+            images
+                .with_timeout(&own, Box::pin(images.load_into(&own, &credentials, &daemon)))
+                .await
+                .map_err(Arc::new)
         };
         self.inner.loads.get(key, load).await
     }
 
-    async fn give(
+    async fn load_into(
         &self,
         name: &str,
         credentials: &Credentials,
@@ -108,8 +111,8 @@ impl Images {
             return Ok(Ok(known));
         }
         // A slow external registry must not hold up the cluster's own images.
-        let turns = &self.inner.archives[usize::from(parsed.registry() != CLUSTER_REGISTRY)];
-        let _turn = turns.acquire().await.expect("the semaphore is never closed");
+        let permits = &self.inner.archives[usize::from(parsed.registry() != CLUSTER_REGISTRY)];
+        let _permit = permits.acquire().await.expect("the semaphore is never closed");
         let tar = pull.archive(&manifest, &loaded).await?;
         let taken = daemon.take(&loaded, tar).await;
         if let Ok(image) = &taken {
@@ -131,7 +134,7 @@ impl Pull<'_> {
         let disk = |source| ImageError::Disk { image: self.name.to_owned(), source };
         let config = self.config_bytes(&manifest.config.digest).await?;
         let names: Vec<String> = (0..manifest.layers.len()).map(|index| format!("{index}.tar")).collect();
-        let mut tar = tar::Builder::new(self.images.inner.blobs.nameless().map_err(disk)?);
+        let mut tar = tar::Builder::new(self.images.inner.blobs.anonymous_file().map_err(disk)?);
         archive::write_head(&mut tar, loaded, &config, &names).map_err(disk)?;
         for (layer, name) in manifest.layers.iter().zip(names) {
             let file = self.file_of(layer).await?;

@@ -87,7 +87,7 @@ struct Inner {
     registries: Registries,
     rate_limits: Arc<RateLimits>,
     max_bytes: u64,
-    patience: Timeouts,
+    timeouts: Timeouts,
     /// By reference, as written in `image:`.
     known: Mutex<HashMap<String, Arc<Image>>>,
     /// Held by a pull from its last check of `known` until it has updated both that and the disk.
@@ -315,7 +315,7 @@ impl Images {
             registries,
             rate_limits: Arc::default(),
             max_bytes: config.max_bytes,
-            patience: config.patience,
+            timeouts: config.patience,
             known: Mutex::new(known),
             remembering: tokio::sync::Mutex::default(),
             pulls: Coalesce::default(),

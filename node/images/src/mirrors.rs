@@ -47,7 +47,7 @@ impl Mirrored {
     ) -> Result<Self, RegistryError> {
         let (inner, mut sources) = (&images.inner, Vec::new());
         let open = |source: Source<'_>| {
-            RemoteRegistry::new(source, &inner.registries, inner.rate_limits.clone(), inner.patience)
+            RemoteRegistry::new(source, &inner.registries, inner.rate_limits.clone(), inner.timeouts)
         };
         for mirror in inner.registries.of(image.registry()).mirrors {
             let (host, repository) = match mirror.split_once('/') {
@@ -82,13 +82,13 @@ impl Mirrored {
 
     async fn first<'a, T>(
         &'a self,
-        ask: impl Fn(&'a RemoteRegistry) -> BoxFuture<'a, Result<T, RegistryError>>,
+        operation: impl Fn(&'a RemoteRegistry) -> BoxFuture<'a, Result<T, RegistryError>>,
     ) -> Result<T, RegistryError> {
         let mut mirrors = String::new();
         loop {
             let index = self.current.load(Ordering::Relaxed);
             let is_last = index + 1 == self.sources.len();
-            let reason = match ask(&self.sources[index]).await {
+            let reason = match operation(&self.sources[index]).await {
                 Ok(found) => return Ok(found),
                 Err(RegistryError::Unavailable(source)) if is_last && !mirrors.is_empty() => {
                     return Err(RegistryError::Unavailable(Box::new(AllFailed { mirrors, source })));

@@ -16,12 +16,12 @@ const PULLS: usize = 4;
 /// Number of external registries that are guaranteed one concurrent pull each; more than a cluster commonly uses.
 const REGISTRIES: usize = 16;
 /// Total number of extra permits: enough for two registries to use all of theirs.
-const FURTHER: usize = 2 * (PULLS - 1);
+const EXTRA: usize = 2 * (PULLS - 1);
 
 /// The pull permits of all registries.
 pub(crate) struct PullLimiter {
     first: PermitPool,
-    further: PermitPool,
+    extra: PermitPool,
     cluster: PermitPool,
 }
 
@@ -42,7 +42,7 @@ impl Default for PullLimiter {
     fn default() -> Self {
         Self {
             first: PermitPool::new(1, REGISTRIES),
-            further: PermitPool::new(PULLS - 1, FURTHER),
+            extra: PermitPool::new(PULLS - 1, EXTRA),
             cluster: PermitPool::new(PULLS, PULLS),
         }
     }
@@ -50,15 +50,15 @@ impl Default for PullLimiter {
 
 impl PullLimiter {
     /// Waits for a permit to pull from a registry.
-    pub(crate) async fn turn(&self, registry: &str) -> PullPermit<'_> {
+    pub(crate) async fn acquire(&self, registry: &str) -> PullPermit<'_> {
         if registry == CLUSTER_REGISTRY {
-            return self.cluster.turn(registry).await;
+            return self.cluster.acquire(registry).await;
         }
         // Both are cancel-safe: the losing branch releases what it has acquired.
         tokio::select! {
             biased;
-            turn = self.first.turn(registry) => turn,
-            turn = self.further.turn(registry) => turn,
+            permit = self.first.acquire(registry) => permit,
+            permit = self.extra.acquire(registry) => permit,
         }
     }
 }
@@ -68,7 +68,7 @@ impl PermitPool {
         Self { each, registries: Mutex::default(), all: Semaphore::new(all) }
     }
 
-    async fn turn(&self, registry: &str) -> PullPermit<'_> {
+    async fn acquire(&self, registry: &str) -> PullPermit<'_> {
         let own = self.of(registry).acquire_owned().await.expect("the semaphore is never closed");
         let shared = self.all.acquire().await.expect("the semaphore is never closed");
         PullPermit { _of_registry: own, _of_node: shared }
@@ -90,7 +90,7 @@ mod tests {
 
     /// Takes all permits that a registry can get without waiting.
     fn take<'a>(slots: &'a PullLimiter, registry: &str) -> Vec<PullPermit<'a>> {
-        std::iter::from_fn(|| slots.turn(registry).now_or_never()).collect()
+        std::iter::from_fn(|| slots.acquire(registry).now_or_never()).collect()
     }
 
     #[test]
@@ -105,12 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn many_registries_get_only_so_many_turns_and_none_of_the_clusters() {
+    fn external_registries_share_a_limit_that_excludes_the_clusters_permits() {
         let slots = PullLimiter::default();
         let mut taken: Vec<_> = (0..50).flat_map(|n| take(&slots, &format!("slow{n}"))).collect();
-        assert_eq!(taken.len(), REGISTRIES + FURTHER);
+        assert_eq!(taken.len(), REGISTRIES + EXTRA);
         assert_eq!(take(&slots, CLUSTER_REGISTRY).len(), PULLS);
-        let mut waiting = Box::pin(slots.turn("other"));
+        let mut waiting = Box::pin(slots.acquire("other"));
         assert!(waiting.as_mut().now_or_never().is_none());
         taken.pop();
         assert!(waiting.now_or_never().is_some());

@@ -60,18 +60,18 @@ impl Images {
         parsed: &Reference,
         credentials: &Credentials,
     ) -> Result<Arc<Image>, ImageError> {
-        let _turn = self.turn(parsed).await;
+        let _permit = self.pull_permit(parsed).await;
         let pull = self.begin(name, parsed, credentials).await?;
-        self.in_time(name, self.pull_from(&pull)).await
+        self.with_timeout(name, self.pull_from(&pull)).await
     }
 
     /// Waits for a permit to pull from the registry.
-    pub(crate) async fn turn(&self, parsed: &Reference) -> PullPermit<'_> {
-        self.inner.slots.turn(parsed.registry()).await
+    pub(crate) async fn pull_permit(&self, parsed: &Reference) -> PullPermit<'_> {
+        self.inner.slots.acquire(parsed.registry()).await
     }
 
     /// Waits for a permit to hold a module in memory. The holder must not wait for a registry.
-    pub(crate) async fn room(&self) -> OwnedSemaphorePermit {
+    pub(crate) async fn memory_permit(&self) -> OwnedSemaphorePermit {
         self.inner.in_memory.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
@@ -91,14 +91,14 @@ impl Images {
     }
 
     /// Runs a pull with the overall timeout.
-    pub(crate) async fn in_time<T>(
+    pub(crate) async fn with_timeout<T>(
         &self,
         name: &str,
         pulled: impl Future<Output = Result<T, ImageError>>,
     ) -> Result<T, ImageError> {
-        let patience = self.inner.patience.all;
-        tokio::time::timeout(patience, pulled).await.unwrap_or_else(|_| {
-            let what = format!("the pull did not finish within {} seconds", patience.as_secs());
+        let limit = self.inner.timeouts.all;
+        tokio::time::timeout(limit, pulled).await.unwrap_or_else(|_| {
+            let what = format!("the pull did not finish within {} seconds", limit.as_secs());
             Err(refused(name, RegistryError::Other(what.into())))
         })
     }
@@ -183,7 +183,7 @@ impl Pull<'_> {
             None => {
                 digest = layout::wasm_layer(manifest).map_err(|problem| self.problem(problem))?;
                 if let Some(digest) = &digest {
-                    self.keep_blob(manifest, digest).await?;
+                    self.store_blob(manifest, digest).await?;
                 }
                 if digest.is_none() || layout::has_image_config(manifest) {
                     let config = self.config(&manifest.config.digest).await?;
@@ -221,22 +221,22 @@ impl Pull<'_> {
     }
 
     /// Ensures that a blob is stored, and returns its size.
-    pub(crate) async fn keep_blob(
+    pub(crate) async fn store_blob(
         &self,
         manifest: &OciImageManifest,
         digest: &str,
     ) -> Result<u64, ImageError> {
         let layer = manifest.layers.iter().find(|layer| layer.digest == digest);
         let size = layer.map_or(Ok(0), |layer| self.size_of(layer))?;
-        if let Some(size) = self.kept_size(digest).await {
+        if let Some(size) = self.stored_size(digest).await {
             return Ok(size);
         }
         let stream = self.registry.blob(self.parsed, digest).await.map_err(|error| self.refused(error))?;
-        self.keep(digest, stream, size).await.map_err(|error| self.too_long(error, digest, size))
+        self.store(digest, stream, size).await.map_err(|error| self.too_long(error, digest, size))
     }
 
     /// The size of a stored blob, if it came from this repository and is intact.
-    async fn kept_size(&self, digest: &str) -> Option<u64> {
+    async fn stored_size(&self, digest: &str) -> Option<u64> {
         let blobs = &self.images.inner.blobs;
         // Any registry can name any digest, so a blob from another repository must be downloaded again to prove access.
         let repository = self.id_of("");
@@ -247,7 +247,7 @@ impl Pull<'_> {
         if !own.any(|image| image.digest == digest || in_bundle(image)) {
             return None;
         }
-        let _room = self.images.room().await;
+        let _memory = self.images.memory_permit().await;
         blobs.read(digest).await.ok().flatten().map(|bytes| bytes.len() as u64)
     }
 
@@ -277,18 +277,18 @@ impl Pull<'_> {
     async fn fetch(&self, digest: &str, size: u64) -> Result<File, ImageError> {
         let stream = self.registry.blob(self.parsed, digest).await.map_err(|error| self.refused(error))?;
         let fetched = self.images.inner.blobs.fetch(digest, stream, size).await;
-        fetched.map_err(|error| self.too_long(self.not_kept(error, digest), digest, size))
+        fetched.map_err(|error| self.too_long(self.write_error(error, digest), digest, size))
     }
 
-    pub(crate) async fn keep<S>(&self, digest: &str, stream: S, limit: u64) -> Result<u64, ImageError>
+    pub(crate) async fn store<S>(&self, digest: &str, stream: S, limit: u64) -> Result<u64, ImageError>
     where
         S: futures::Stream<Item = io::Result<Bytes>> + Unpin,
     {
         let written = self.images.inner.blobs.write(digest, stream, limit).await;
-        written.map_err(|error| self.not_kept(error, digest))
+        written.map_err(|error| self.write_error(error, digest))
     }
 
-    fn not_kept(&self, error: WriteError, digest: &str) -> ImageError {
+    fn write_error(&self, error: WriteError, digest: &str) -> ImageError {
         let image = self.name.to_owned();
         match error {
             WriteError::TooLarge(limit) => ImageError::TooLarge { image, what: digest.to_owned(), limit },

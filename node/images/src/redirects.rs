@@ -28,7 +28,7 @@ enum AddressScope {
     Nowhere,
 }
 
-fn place(address: IpAddr) -> AddressScope {
+fn scope(address: IpAddr) -> AddressScope {
     let address = address.to_canonical();
     let by_link = match address {
         IpAddr::V4(address) => address.is_link_local() || address.is_broadcast() || address.octets()[0] == 0,
@@ -51,7 +51,7 @@ fn place(address: IpAddr) -> AddressScope {
 #[derive(Clone)]
 pub(crate) struct RedirectPolicy {
     host: Arc<str>,
-    place: Arc<Mutex<AddressScope>>,
+    scope: Arc<Mutex<AddressScope>>,
     /// The registry may redirect to addresses of this scope, regardless of its own.
     granted: AddressScope,
     /// The names of the node's proxies, which the operator chose and not the registry.
@@ -62,10 +62,10 @@ impl RedirectPolicy {
     /// Creates the policy for the registry at `host`, which has no port.
     pub(crate) fn new(host: &str) -> RedirectPolicy {
         // The scope of a host name is determined when it is resolved.
-        let known = host.trim_matches(['[', ']']).parse().map_or(AddressScope::World, place);
+        let known = host.trim_matches(['[', ']']).parse().map_or(AddressScope::World, scope);
         RedirectPolicy {
             host: host.into(),
-            place: Arc::new(Mutex::new(known)),
+            scope: Arc::new(Mutex::new(known)),
             granted: AddressScope::World,
             proxies: Arc::new([]),
         }
@@ -94,8 +94,8 @@ impl RedirectPolicy {
     }
 
     fn admit(&self, address: IpAddr) -> Result<(), String> {
-        let own = *self.place.lock().unwrap_or_else(PoisonError::into_inner);
-        let there = place(address);
+        let own = *self.scope.lock().unwrap_or_else(PoisonError::into_inner);
+        let there = scope(address);
         if there == AddressScope::Nowhere || there > own.max(self.granted) {
             return Err(format!(
                 "the registry refers to {address}, which is on a more private network than the \
@@ -107,7 +107,7 @@ impl RedirectPolicy {
 
     /// The HTTP client's policy, which follows only permitted redirects.
     pub(crate) fn policy(&self) -> Policy {
-        let reach = self.clone();
+        let redirect_policy = self.clone();
         Policy::custom(move |attempt: Attempt| {
             let from = attempt.previous().last().map(Url::scheme);
             if attempt.previous().len() > REDIRECTS {
@@ -115,7 +115,7 @@ impl RedirectPolicy {
             } else if from == Some("https") && attempt.url().scheme() != "https" {
                 attempt.error("the registry redirects to an address without TLS")
             } else {
-                match reach.check(attempt.url()) {
+                match redirect_policy.check(attempt.url()) {
                     Ok(()) => attempt.follow(),
                     Err(why) => attempt.error(why),
                 }
@@ -125,9 +125,9 @@ impl RedirectPolicy {
 
     fn resolved(&self, name: &str, addresses: &[SocketAddr]) -> Result<(), String> {
         if name == &*self.host {
-            let places = addresses.iter().map(|address| place(address.ip()));
-            let closest = places.filter(|place| *place != AddressScope::Nowhere).max();
-            *self.place.lock().unwrap_or_else(PoisonError::into_inner) =
+            let places = addresses.iter().map(|address| scope(address.ip()));
+            let closest = places.filter(|scope| *scope != AddressScope::Nowhere).max();
+            *self.scope.lock().unwrap_or_else(PoisonError::into_inner) =
                 closest.unwrap_or(AddressScope::World);
             return Ok(());
         }
@@ -140,11 +140,11 @@ impl RedirectPolicy {
 
 impl Resolve for RedirectPolicy {
     fn resolve(&self, name: Name) -> Resolving {
-        let reach = self.clone();
+        let redirect_policy = self.clone();
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
             let found: Vec<SocketAddr> = found.collect();
-            reach.resolved(name.as_str(), &found).map_err(ForbiddenAddress)?;
+            redirect_policy.resolved(name.as_str(), &found).map_err(ForbiddenAddress)?;
             Ok(Box::new(found.into_iter()) as Addrs)
         })
     }
@@ -201,9 +201,9 @@ mod tests {
             RedirectPolicy::new(from).check(&format!("http://{to}:5000/x").parse().unwrap()).is_ok()
         };
         for (from, near) in [("8.8.8.8", 1), ("10.9.9.9", 2), ("127.0.0.9", 3)] {
-            for (place, addresses) in [&world[..], &network, &machine, &nowhere].into_iter().enumerate() {
+            for (scope, addresses) in [&world[..], &network, &machine, &nowhere].into_iter().enumerate() {
                 for to in addresses {
-                    assert_eq!(allowed(from, to), place < near, "{from} to {to}");
+                    assert_eq!(allowed(from, to), scope < near, "{from} to {to}");
                 }
             }
         }
@@ -212,25 +212,25 @@ mod tests {
 
     #[test]
     fn names_are_judged_by_what_they_lead_to() {
-        let reach = RedirectPolicy::new("registry.example");
+        let redirect_policy = RedirectPolicy::new("registry.example");
         let at = |address: &str| [SocketAddr::new(address.parse().unwrap(), 0)];
-        reach.resolved("registry.example", &at("93.184.216.34")).unwrap();
-        assert!(reach.resolved("blobs.example", &at("10.0.0.1")).is_err());
-        reach.resolved("registry.example", &at("10.0.0.2")).unwrap();
-        reach.resolved("blobs.example", &at("10.0.0.1")).unwrap();
-        assert!(reach.resolved("blobs.example", &at("169.254.169.254")).is_err());
+        redirect_policy.resolved("registry.example", &at("93.184.216.34")).unwrap();
+        assert!(redirect_policy.resolved("blobs.example", &at("10.0.0.1")).is_err());
+        redirect_policy.resolved("registry.example", &at("10.0.0.2")).unwrap();
+        redirect_policy.resolved("blobs.example", &at("10.0.0.1")).unwrap();
+        assert!(redirect_policy.resolved("blobs.example", &at("169.254.169.254")).is_err());
     }
 
     #[test]
     fn the_proxy_and_granted_networks_may_be_private() {
         let proxies = Proxies::new(|name| (name == "HTTPS_PROXY").then(|| "proxy.test:3128".to_owned()));
-        let reach = |private| RedirectPolicy::new("registry.example").with(&proxies, private);
+        let redirect_policy = |private| RedirectPolicy::new("registry.example").with(&proxies, private);
         let at = |address: &str| [SocketAddr::new(address.parse().unwrap(), 0)];
-        reach(false).resolved("proxy.test", &at("10.0.0.1")).unwrap();
-        assert!(reach(false).check(&"https://proxy.test/".parse().unwrap()).is_err());
-        assert!(reach(false).resolved("blobs.example", &at("10.0.0.1")).is_err());
-        reach(true).resolved("blobs.example", &at("10.0.0.1")).unwrap();
-        assert!(reach(true).resolved("blobs.example", &at("127.0.0.1")).is_err());
+        redirect_policy(false).resolved("proxy.test", &at("10.0.0.1")).unwrap();
+        assert!(redirect_policy(false).check(&"https://proxy.test/".parse().unwrap()).is_err());
+        assert!(redirect_policy(false).resolved("blobs.example", &at("10.0.0.1")).is_err());
+        redirect_policy(true).resolved("blobs.example", &at("10.0.0.1")).unwrap();
+        assert!(redirect_policy(true).resolved("blobs.example", &at("127.0.0.1")).is_err());
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use thiserror::Error;
 use tokio::io::AsyncWriteExt;
 
-use crate::credentials::{Login, usual_name};
+use crate::credentials::{Login, canonical_host};
 use crate::{CLUSTER_REGISTRY, reference, tls};
 
 const MIRRORS_MAX: usize = 8;
@@ -91,7 +91,7 @@ impl Registries {
         let mut by_host = BTreeMap::new();
         for (host, mut settings) in file.registry {
             settings.prepare(&host, directory).map_err(|reason| format!("registry {host:?}: {reason}"))?;
-            if by_host.insert(usual_name(&host).to_ascii_lowercase(), settings).is_some() {
+            if by_host.insert(canonical_host(&host).to_ascii_lowercase(), settings).is_some() {
                 return Err(format!("registry {host:?} is configured twice"));
             }
         }
@@ -99,7 +99,7 @@ impl Registries {
     }
 
     pub(crate) fn of(&self, host: &str) -> Settings {
-        self.by_host.get(&usual_name(host).to_ascii_lowercase()).cloned().unwrap_or_default()
+        self.by_host.get(&canonical_host(host).to_ascii_lowercase()).cloned().unwrap_or_default()
     }
 }
 
@@ -145,14 +145,14 @@ impl Settings {
         let Some(helper) = &self.credential_helper else {
             return Some(Login::of_node(self.username.clone()?, self.password.clone()?));
         };
-        let asked = tokio::time::timeout(HELPER_TIMEOUT, ask_helper(helper, host)).await;
+        let outcome = tokio::time::timeout(HELPER_TIMEOUT, run_helper(helper, host)).await;
         let failed = |error: &std::io::Error| tracing::warn!(helper = %helper.display(), host, %error, "the credential helper failed");
-        asked.map_err(std::io::Error::from).flatten().inspect_err(failed).ok()
+        outcome.map_err(std::io::Error::from).flatten().inspect_err(failed).ok()
     }
 }
 
 /// Docker's credential helper protocol.
-async fn ask_helper(helper: &Path, host: &str) -> std::io::Result<Login> {
+async fn run_helper(helper: &Path, host: &str) -> std::io::Result<Login> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
     struct Output {
@@ -162,7 +162,7 @@ async fn ask_helper(helper: &Path, host: &str) -> std::io::Result<Login> {
     let mut command = tokio::process::Command::new(helper);
     command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
     let mut child = command.spawn()?;
-    let server = if usual_name(host) == "docker.io" { "https://index.docker.io/v1/" } else { host };
+    let server = if canonical_host(host) == "docker.io" { "https://index.docker.io/v1/" } else { host };
     if let Some(mut input) = child.stdin.take() {
         // Ignore write errors: a helper need not read its input.
         input.write_all(server.as_bytes()).await.ok();

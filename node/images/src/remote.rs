@@ -68,14 +68,14 @@ pub(crate) struct RemoteRegistry {
     /// `https://ghcr.io/v2/team/app/`. A mirror's has the query `ns=<registry>`, as containerd sends it.
     base: Url,
     repository: String,
-    reach: RedirectPolicy,
+    redirect_policy: RedirectPolicy,
     /// The logins that match the image, and how many of them the registry has rejected.
     logins: Vec<Login>,
-    turned_down: AtomicUsize,
+    rejected: AtomicUsize,
     /// The `Authorization` header, set after the registry's challenge.
     authorization: Mutex<Option<HeaderValue>>,
     rate_limits: Arc<RateLimits>,
-    patience: Timeouts,
+    timeouts: Timeouts,
 }
 
 impl RemoteRegistry {
@@ -83,7 +83,7 @@ impl RemoteRegistry {
         Source { host, repository, logins, mirror_of }: Source<'_>,
         registries: &Registries,
         rate_limits: Arc<RateLimits>,
-        patience: Timeouts,
+        timeouts: Timeouts,
     ) -> Result<Self, RegistryError> {
         let (settings, proxies) = (registries.of(host), registries.proxies.clone());
         let is_plain = settings.plain_http.unwrap_or(is_this_machine(host) && settings.tls.is_none());
@@ -92,17 +92,17 @@ impl RemoteRegistry {
             .parse()
             .map_err(|error| RegistryError::Other(Box::new(error)))?;
         base.set_query(mirror_of.map(|registry| format!("ns={registry}")).as_deref());
-        let reach = RedirectPolicy::new(base.host_str().unwrap_or_default())
+        let redirect_policy = RedirectPolicy::new(base.host_str().unwrap_or_default())
             .with(&proxies, settings.private_redirects);
         let proxy =
             move |url: &Url| proxies.select(url.scheme(), url.host_str()?, url.port()).map(str::to_owned);
         let mut http = Client::builder()
-            .connect_timeout(patience.silence)
-            .read_timeout(patience.silence)
+            .connect_timeout(timeouts.silence)
+            .read_timeout(timeouts.silence)
             .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
-            .redirect(reach.policy())
+            .redirect(redirect_policy.policy())
             .proxy(Proxy::custom(proxy))
-            .dns_resolver(reach.clone());
+            .dns_resolver(redirect_policy.clone());
         if let Some(tls) = settings.tls {
             http = http.tls_backend_preconfigured(Arc::unwrap_or_clone(tls));
         }
@@ -110,12 +110,12 @@ impl RemoteRegistry {
             http: http.build().map_err(failed)?,
             base,
             repository,
-            reach,
+            redirect_policy,
             logins,
-            turned_down: AtomicUsize::new(0),
+            rejected: AtomicUsize::new(0),
             authorization: Mutex::default(),
             rate_limits,
-            patience,
+            timeouts,
         })
     }
 
@@ -140,7 +140,7 @@ impl RemoteRegistry {
                 Err(error @ RegistryError::Unavailable(_)) => return Err(error),
                 // The tag has moved, or the registry does not support HEAD.
                 _ => {
-                    self.turned_down.store(0, Ordering::Relaxed);
+                    self.rejected.store(0, Ordering::Relaxed);
                     if self.logins.len() > 1 {
                         *self.authorization.lock().await = None;
                     }
@@ -166,7 +166,7 @@ impl RemoteRegistry {
 
     /// The current login; `None` only if there are no logins.
     pub(crate) fn login(&self) -> Option<&Login> {
-        self.logins.get(self.turned_down.load(Ordering::Relaxed))
+        self.logins.get(self.rejected.load(Ordering::Relaxed))
     }
 
     fn url(&self, path: &str) -> Result<Url, RegistryError> {
@@ -179,52 +179,57 @@ impl RemoteRegistry {
     async fn request(&self, method: &Method, url: &Url, accept: &str) -> Result<Response, RegistryError> {
         let mut refusal = RegistryError::Denied;
         loop {
-            match self.ask(method, url, accept).await {
+            match self.request_once(method, url, accept).await {
                 Err(RegistryError::Denied) => {}
                 Err(RegistryError::NotFound) => refusal = RegistryError::NotFound,
                 other => return other,
             }
-            let next = self.turned_down.load(Ordering::Relaxed) + 1;
+            let next = self.rejected.load(Ordering::Relaxed) + 1;
             if next >= self.logins.len() {
                 return Err(refusal);
             }
-            self.turned_down.store(next, Ordering::Relaxed);
+            self.rejected.store(next, Ordering::Relaxed);
             *self.authorization.lock().await = None;
         }
     }
 
-    async fn ask(&self, method: &Method, url: &Url, accept: &str) -> Result<Response, RegistryError> {
+    async fn request_once(
+        &self,
+        method: &Method,
+        url: &Url,
+        accept: &str,
+    ) -> Result<Response, RegistryError> {
         let request = |authorization: Option<HeaderValue>| {
             let request = self.http.request(method.clone(), url.clone()).header(header::ACCEPT, accept);
             request.headers(authorization.map(|value| (header::AUTHORIZATION, value)).into_iter().collect())
         };
         let known = self.authorization.lock().await.clone();
-        let mut answer = self.send(request(known)).await?;
-        if answer.status() == StatusCode::UNAUTHORIZED {
-            let headers = answer.headers().get_all(header::WWW_AUTHENTICATE);
+        let mut response = self.send(request(known)).await?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            let headers = response.headers().get_all(header::WWW_AUTHENTICATE);
             let challenge = headers.iter().find_map(|value| Challenge::parse(value.to_str().ok()?));
-            let shown = self.authorize(challenge).await?;
-            *self.authorization.lock().await = Some(shown.clone());
-            answer = self.send(request(Some(shown))).await?;
+            let credentials = self.authorize(challenge).await?;
+            *self.authorization.lock().await = Some(credentials.clone());
+            response = self.send(request(Some(credentials))).await?;
         }
-        match answer.status() {
-            StatusCode::OK => Ok(answer),
+        match response.status() {
+            StatusCode::OK => Ok(response),
             StatusCode::NOT_FOUND => Err(RegistryError::NotFound),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(RegistryError::Denied),
-            _ => Err(self.failure("the registry", answer).await),
+            _ => Err(self.failure("the registry", response).await),
         }
     }
 
-    async fn failure(&self, sender: &str, answer: Response) -> RegistryError {
-        let status = answer.status();
-        let said = collected(self.paced(answer), TEXT_BYTES).await.ok().flatten().unwrap_or_default();
+    async fn failure(&self, sender: &str, response: Response) -> RegistryError {
+        let status = response.status();
+        let explained = collected(self.paced(response), TEXT_BYTES).await.ok().flatten().unwrap_or_default();
         // This is how Go's servers and nginx respond to plain HTTP on a TLS port.
         let is_plain = status == StatusCode::BAD_REQUEST && self.base.scheme() == "http";
-        if is_plain && String::from_utf8_lossy(&said).contains("HTTPS") {
+        if is_plain && String::from_utf8_lossy(&explained).contains("HTTPS") {
             return RegistryError::Unavailable(Box::new(TlsRequired));
         }
-        let said = explanation(&said).map(|why| format!(": {why}")).unwrap_or_default();
-        let what = format!("{sender} responded with {status}{said}");
+        let explained = explanation(&explained).map(|why| format!(": {why}")).unwrap_or_default();
+        let what = format!("{sender} responded with {status}{explained}");
         if is_overloaded(status) {
             RegistryError::Unavailable(Box::new(Overloaded(what)))
         } else {
@@ -248,14 +253,15 @@ impl RemoteRegistry {
             }
             let copy =
                 request.try_clone().ok_or_else(|| RegistryError::Other("the request is invalid".into()))?;
-            let answer = copy.send().await.map_err(failed)?;
-            let header = answer.headers().get(header::RETRY_AFTER).filter(|_| is_overloaded(answer.status()));
+            let response = copy.send().await.map_err(failed)?;
+            let header =
+                response.headers().get(header::RETRY_AFTER).filter(|_| is_overloaded(response.status()));
             let pause =
                 header.and_then(|value| rate_limits::retry_after(value.to_str().ok()?, SystemTime::now()));
-            let Some(pause) = pause else { return Ok(answer) };
+            let Some(pause) = pause else { return Ok(response) };
             self.rate_limits.pause(&key, pause);
             if pause > SHORT_PAUSE || retries.next().is_none() {
-                return Ok(answer);
+                return Ok(response);
             }
         }
     }
@@ -274,14 +280,14 @@ impl RemoteRegistry {
         if self.base.scheme() == "https" && url.scheme() != "https" {
             return Err(unusable(format!("at {url} would receive credentials without TLS")));
         }
-        self.reach.check(&url).map_err(|why| RegistryError::Other(why.into()))?;
-        let answer = self.send(self.token_request(url, challenge.service)).await?;
-        match answer.status() {
+        self.redirect_policy.check(&url).map_err(|why| RegistryError::Other(why.into()))?;
+        let response = self.send(self.token_request(url, challenge.service)).await?;
+        match response.status() {
             StatusCode::OK => {}
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Err(RegistryError::Denied),
-            _ => return Err(self.failure("the registry's token service", answer).await),
+            _ => return Err(self.failure("the registry's token service", response).await),
         }
-        let text = collected(self.paced(answer), TEXT_BYTES).await?;
+        let text = collected(self.paced(response), TEXT_BYTES).await?;
         let given = text.and_then(|text| serde_json::from_slice::<TokenResponse>(&text).ok());
         let token = given.and_then(|given| {
             given.token.into_iter().chain(given.access_token).find(|token| !token.is_empty())
@@ -312,16 +318,16 @@ impl RemoteRegistry {
     }
 
     /// The response body, which fails if it falls below the minimum rate.
-    fn paced(&self, answer: Response) -> BoxStream<'static, io::Result<Bytes>> {
-        let patience = self.patience;
-        let body = answer.bytes_stream().map_err(broken_off);
+    fn paced(&self, response: Response) -> BoxStream<'static, io::Result<Bytes>> {
+        let timeouts = self.timeouts;
+        let body = response.bytes_stream().map_err(transfer_error);
         let paced = body.scan((Instant::now(), 0), move |(since, brought), piece| {
             *brought += piece.as_ref().map_or(0, |piece| piece.len() as u64);
-            let slow = piece.is_ok() && since.elapsed() >= patience.window && *brought < patience.least_bytes;
-            if since.elapsed() >= patience.window {
+            let slow = piece.is_ok() && since.elapsed() >= timeouts.window && *brought < timeouts.least_bytes;
+            if since.elapsed() >= timeouts.window {
                 (*since, *brought) = (Instant::now(), 0);
             }
-            let least = patience.least_bytes / patience.window.as_secs().max(1);
+            let least = timeouts.least_bytes / timeouts.window.as_secs().max(1);
             let what = || format!("the registry is sending less than {least} bytes per second");
             let given_up = || io::Error::new(io::ErrorKind::TimedOut, what());
             std::future::ready(Some(if slow { Err(given_up()) } else { piece }))
@@ -357,7 +363,7 @@ fn header(scheme: &str, value: &str) -> Result<HeaderValue, RegistryError> {
 }
 
 /// Converts a transfer error, distinguishing a timeout from a broken connection.
-fn broken_off(error: reqwest::Error) -> io::Error {
+fn transfer_error(error: reqwest::Error) -> io::Error {
     let kind = if error.is_timeout() { io::ErrorKind::TimedOut } else { io::ErrorKind::Other };
     io::Error::new(kind, error.without_url())
 }

@@ -54,7 +54,7 @@ impl Content {
         digest
     }
 
-    fn answer(&self, path: &str) -> Response<Full<Bytes>> {
+    fn respond(&self, path: &str) -> Response<Full<Bytes>> {
         self.requests.fetch_add(1, Ordering::SeqCst);
         if path == "/v2/" {
             return Response::new(Full::default());
@@ -74,7 +74,7 @@ struct Fixture {
     images: Images,
     content: Arc<Content>,
     address: SocketAddr,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Fixture {
@@ -83,9 +83,9 @@ impl Fixture {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(serve(listener, content.clone()));
-        let folder = tempfile::tempdir().unwrap();
-        let images = open(&folder, address);
-        Self { images, content, address, folder }
+        let directory = tempfile::tempdir().unwrap();
+        let images = open(&directory, address);
+        Self { images, content, address, directory }
     }
 
     fn name(&self, rest: &str) -> String {
@@ -101,20 +101,21 @@ impl Fixture {
     }
 }
 
-fn open(folder: &TempDir, api: SocketAddr) -> Images {
+fn open(directory: &TempDir, api: SocketAddr) -> Images {
     let uri: http::Uri = format!("http://{api}").parse().unwrap();
     rustls::crypto::ring::default_provider().install_default().ok();
     let client = kube::Client::try_from(kube::Config::new(uri)).unwrap();
-    let folder = folder.path().to_owned();
-    Images::open(Config { folder, max_bytes: 1000, patience: Timeouts::default() }, client).unwrap()
+    let directory = directory.path().to_owned();
+    Images::open(Config { folder: directory, max_bytes: 1000, patience: Timeouts::default() }, client)
+        .unwrap()
 }
 
 async fn serve(listener: tokio::net::TcpListener, content: Arc<Content>) {
     while let Ok((stream, _)) = listener.accept().await {
         let content = content.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            let answer = content.answer(request.uri().path());
-            async move { Ok::<_, Infallible>(answer) }
+            let response = content.respond(request.uri().path());
+            async move { Ok::<_, Infallible>(response) }
         });
         tokio::spawn(async move {
             let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
@@ -135,7 +136,7 @@ async fn an_artifact_is_pulled_once_and_kept_over_a_restart() {
     assert_eq!(fixture.images.bytes(&ready.image).await.unwrap(), WASM);
     let requests = fixture.requests();
     assert!(fixture.ensure(&name, PullPolicy::IfNotPresent).await.unwrap().pulled_in.is_none());
-    let again = open(&fixture.folder, fixture.address);
+    let again = open(&fixture.directory, fixture.address);
     assert_eq!(again.present(&name), Some(ready.image));
     assert_eq!(fixture.requests(), requests, "nobody was asked again");
 }
@@ -266,8 +267,8 @@ async fn a_module_in_an_images_file_system_is_found() {
     // The tar format's padding needs more room than the module.
     let uri = format!("http://{}", fixture.address).parse().unwrap();
     let client = kube::Client::try_from(kube::Config::new(uri)).unwrap();
-    let folder = fixture.folder.path().to_owned();
-    let config = Config { folder, max_bytes: 100_000, patience: Timeouts::default() };
+    let directory = fixture.directory.path().to_owned();
+    let config = Config { folder: directory, max_bytes: 100_000, patience: Timeouts::default() };
     fixture.images = Images::open(config, client).unwrap();
     let ready = fixture.ensure("registry.local/app:v1", PullPolicy::IfNotPresent).await.unwrap();
     assert_eq!(fixture.images.bytes(&ready.image).await.unwrap(), WASM);
@@ -289,7 +290,7 @@ async fn images_that_nobody_uses_make_room() {
     content.artifact("v1", (WASM_CONFIG, b"{}"), ("application/wasm", WASM));
     content.artifact("v2", (WASM_CONFIG, b"{}"), ("application/wasm", b"\0asm\x0d\0\x01\0"));
     let fixture = Fixture::new(content).await;
-    let blob = |image: &Image| fixture.folder.path().join("blobs").join(&image.digest["sha256:".len()..]);
+    let blob = |image: &Image| fixture.directory.path().join("blobs").join(&image.digest["sha256:".len()..]);
     let mut pulled = Vec::new();
     for tag in ["v1", "v2"] {
         let name = format!("registry.local/app:{tag}");
@@ -348,7 +349,7 @@ async fn a_damaged_copy_is_pulled_again() {
     let fixture = Fixture::new(content).await;
     let name = "registry.local/app:v1";
     let ready = fixture.ensure(name, PullPolicy::IfNotPresent).await.unwrap();
-    let file = fixture.folder.path().join("blobs").join(digest_of(WASM).strip_prefix("sha256:").unwrap());
+    let file = fixture.directory.path().join("blobs").join(digest_of(WASM).strip_prefix("sha256:").unwrap());
     std::fs::write(file, b"damaged").unwrap();
     assert!(matches!(fixture.images.bytes(&ready.image).await, Err(ImageError::Untrue { .. })));
     let ready = fixture.ensure(name, PullPolicy::IfNotPresent).await.unwrap();

@@ -28,8 +28,8 @@ const ENTRY_BYTES: u64 = 4096;
 /// The annotation that holds the file name of a layer that is a plain file rather than an archive.
 const TITLE: &str = "org.opencontainers.image.title";
 /// The prefix of whiteout files, which delete entries of lower layers, and the suffix of the opaque whiteout.
-const HIDDEN: &str = ".wh.";
-const ALL_HIDDEN: &str = ".wh..opq";
+const WHITEOUT: &str = ".wh.";
+const OPAQUE: &str = ".wh..opq";
 
 /// The directories of unpacked images and of the links to them.
 pub(crate) struct Trees {
@@ -38,8 +38,8 @@ pub(crate) struct Trees {
 }
 
 impl Trees {
-    pub(crate) fn open(folder: &Path) -> io::Result<Self> {
-        let own = Self { trees: folder.join("trees"), names: folder.join("tree-names") };
+    pub(crate) fn open(directory: &Path) -> io::Result<Self> {
+        let own = Self { trees: directory.join("trees"), names: directory.join("tree-names") };
         fs::create_dir_all(&own.trees)?;
         fs::create_dir_all(&own.names)?;
         Ok(Self { trees: fs::canonicalize(&own.trees)?, names: own.names })
@@ -69,7 +69,7 @@ impl Trees {
     }
 
     /// Removes the links whose trees were deleted.
-    pub(crate) fn forget_gone(&self) -> io::Result<()> {
+    pub(crate) fn remove_dangling_links(&self) -> io::Result<()> {
         for name in fs::read_dir(&self.names)? {
             let name = name?.path();
             if !name.exists() {
@@ -114,9 +114,9 @@ impl Images {
         parsed: &Reference,
         credentials: &Credentials,
     ) -> Result<PathBuf, ImageError> {
-        let _turn = self.turn(parsed).await;
+        let _permit = self.pull_permit(parsed).await;
         let pull = self.begin(name, parsed, credentials).await?;
-        self.in_time(name, self.unpack(&pull)).await
+        self.with_timeout(name, self.unpack(&pull)).await
     }
 
     async fn unpack(&self, pull: &Pull<'_>) -> Result<PathBuf, ImageError> {
@@ -193,7 +193,7 @@ pub(crate) fn add(
     };
     // Apply whiteouts first, regardless of their position in the archive.
     each_entry(&mut file, archive.compression, left, owners, |entry| match entry.path() {
-        Ok(path) => hide(root, &inside(&path)),
+        Ok(path) => apply_whiteout(root, &inside(&path)),
         Err(error) => Err(error),
     })?;
     let mut taken = 0;
@@ -205,7 +205,7 @@ pub(crate) fn add(
         if taken > left {
             return Err(io::Error::other(format!("more than {left} bytes")));
         }
-        let is_hidden = is_marker(&path);
+        let is_hidden = is_whiteout(&path);
         let kind = entry.header().entry_type();
         let is_wanted = matches!(
             kind,
@@ -228,8 +228,8 @@ pub(crate) fn add(
 /// anywhere.
 fn create_over(root: &Path, name: &Path) -> io::Result<File> {
     let mut path = root.to_owned();
-    for folder in name.parent().into_iter().flatten() {
-        path.push(folder);
+    for directory in name.parent().into_iter().flatten() {
+        path.push(directory);
         if !fs::symlink_metadata(&path).is_ok_and(|found| found.is_dir()) {
             remove(&path)?;
             fs::create_dir(&path)?;
@@ -252,8 +252,8 @@ fn each_entry(
     layer::each_entry(io::BufReader::new(file.try_clone()?), compression, limit, owners, visit)
 }
 
-fn is_marker(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(HIDDEN.as_bytes()))
+fn is_whiteout(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(WHITEOUT.as_bytes()))
 }
 
 /// Strips the components that could escape the target directory.
@@ -262,16 +262,16 @@ fn inside(path: &Path) -> PathBuf {
 }
 
 /// If `marker` is a whiteout file, removes the entries that it deletes.
-fn hide(root: &Path, marker: &Path) -> io::Result<()> {
+fn apply_whiteout(root: &Path, marker: &Path) -> io::Result<()> {
     let name = marker.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let Some(hidden) = name.strip_prefix(HIDDEN) else { return Ok(()) };
+    let Some(hidden) = name.strip_prefix(WHITEOUT) else { return Ok(()) };
     let parent = root.join(marker.parent().unwrap_or(Path::new("")));
     // A symlink from a lower layer may point anywhere.
     let parent = match fs::canonicalize(parent) {
         Ok(parent) if parent.starts_with(root) => parent,
         _ => return Ok(()),
     };
-    if name == format!("{HIDDEN}{ALL_HIDDEN}") {
+    if name == format!("{WHITEOUT}{OPAQUE}") {
         for entry in fs::read_dir(&parent)? {
             remove(&entry?.path())?;
         }
@@ -317,8 +317,8 @@ mod tests {
         layers.into_iter().try_fold(1 << 20, |left, file| add(root, &plain, file, left, Owners::OfArchive))
     }
 
-    fn names(folder: &Path) -> Vec<String> {
-        let mut names: Vec<String> = fs::read_dir(folder)
+    fn names(directory: &Path) -> Vec<String> {
+        let mut names: Vec<String> = fs::read_dir(directory)
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
@@ -327,11 +327,11 @@ mod tests {
     }
 
     #[test]
-    fn a_layer_lies_over_those_below_and_hides_what_it_says() {
-        let folder = TempDir::new().unwrap();
+    fn a_layer_overlays_lower_ones_and_applies_its_whiteouts() {
+        let directory = TempDir::new().unwrap();
         // As when the node's directory is reached through a symlink.
-        let root = folder.path().join("link");
-        fs::create_dir(folder.path().join("real")).unwrap();
+        let root = directory.path().join("link");
+        fs::create_dir(directory.path().join("real")).unwrap();
         symlink("real", &root).unwrap();
         let below = layer(&[("a", Some("old")), ("b", Some("b")), ("d/x", Some("x")), ("e/y", Some("y"))]);
         let above = layer(&[
@@ -349,10 +349,10 @@ mod tests {
 
     #[test]
     fn nothing_outside_is_touched() {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let outside = TempDir::new().unwrap();
         fs::write(outside.path().join("kept"), "").unwrap();
-        let root = fs::canonicalize(folder.path()).unwrap();
+        let root = fs::canonicalize(directory.path()).unwrap();
         let to_outside = format!("out{}/.wh.kept", outside.path().display());
         let through_link = format!("out{}/new", outside.path().display());
         let added = add_all(
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn a_layer_that_is_no_archive_is_a_file() {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let mut named = descriptor("application/octet-stream");
         named.annotations = Some([(TITLE.to_owned(), "../models/a.bin".to_owned())].into());
         let file = || {
@@ -378,13 +378,13 @@ mod tests {
             file
         };
         assert_eq!(
-            add(folder.path(), &named, file(), 10_000, Owners::OfArchive).unwrap(),
+            add(directory.path(), &named, file(), 10_000, Owners::OfArchive).unwrap(),
             10_000 - 5 - 2 * ENTRY_BYTES
         );
-        add(folder.path(), &descriptor("application/octet-stream"), file(), 10_000, Owners::OfArchive)
+        add(directory.path(), &descriptor("application/octet-stream"), file(), 10_000, Owners::OfArchive)
             .unwrap();
-        assert_eq!(names(folder.path()), ["models", "sha256-0"]);
-        assert_eq!(fs::read(folder.path().join("models/a.bin")).unwrap(), b"bytes");
+        assert_eq!(names(directory.path()), ["models", "sha256-0"]);
+        assert_eq!(fs::read(directory.path().join("models/a.bin")).unwrap(), b"bytes");
     }
 
     #[test]
@@ -407,8 +407,8 @@ mod tests {
 
     #[test]
     fn a_layer_that_unpacks_to_too_much_is_refused() {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let large = layer(&[("a", Some(&"x".repeat(2 << 20)))]);
-        assert!(add_all(folder.path(), vec![large]).is_err());
+        assert!(add_all(directory.path(), vec![large]).is_err());
     }
 }

@@ -14,7 +14,7 @@ use isopod_node_pod::dirs::remove;
 use crate::{Bundle, Image, Images, lock};
 
 /// Minimum age for deletion, as in the kubelet: a newer image may belong to a container that is about to start.
-const YOUNG: Duration = Duration::from_secs(120);
+const MIN_AGE: Duration = Duration::from_secs(120);
 
 /// The node's images that are in use.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl Images {
         };
         for path in paths.iter().filter(|path| !is_young(path)) {
             // Backdated, so that they can be deleted at once. A failure only changes the order of deletion.
-            File::open(path).and_then(|file| file.set_modified(SystemTime::now() - YOUNG)).ok();
+            File::open(path).and_then(|file| file.set_modified(SystemTime::now() - MIN_AGE)).ok();
         }
     }
 
@@ -129,7 +129,7 @@ impl Images {
             freed += size(&path);
             remove(&path)?;
         }
-        self.inner.trees.forget_gone()?;
+        self.inner.trees.remove_dangling_links()?;
         Ok(freed)
     }
 
@@ -171,7 +171,7 @@ fn modified(path: &Path) -> Option<SystemTime> {
 }
 
 fn is_young(path: &Path) -> bool {
-    modified(path).is_some_and(|at| at.elapsed().is_ok_and(|age| age < YOUNG))
+    modified(path).is_some_and(|at| at.elapsed().is_ok_and(|age| age < MIN_AGE))
 }
 
 /// The size of a file, or the total size of a directory.

@@ -37,15 +37,15 @@ impl Pull<'_> {
         let sizes = sizes.collect::<Result<Vec<_>, _>>().map_err(|error| self.problem(error))?;
         let limit = self.images.inner.max_bytes;
         self.check_layers(&sizes, limit)?;
-        self.keep_bundle(id, async |directory: PathBuf| {
+        self.store_bundle(id, async |directory: PathBuf| {
             let root = directory.join(ROOT);
             fs::create_dir(&root).map_err(|source| tree::unpacked(self, source))?;
             let mut left = limit;
             for layer in &layers {
                 let (root, file, layer) = (root.clone(), self.file_of(layer).await?, (*layer).clone());
-                let room = self.images.room().await;
+                let permit = self.images.memory_permit().await;
                 (left, _) = self
-                    .unpacking(move || Ok((tree::add(&root, &layer, file, left, Owners::Node)?, room)))
+                    .unpacking(move || Ok((tree::add(&root, &layer, file, left, Owners::Node)?, permit)))
                     .await?;
             }
             let mut bundle = Bundle {
@@ -56,28 +56,28 @@ impl Pull<'_> {
                 ..Bundle::default()
             };
             if bundle.default_module.is_none() {
-                self.keep_modules(root, &mut bundle, process).await?;
+                self.store_modules(root, &mut bundle, process).await?;
             }
             Ok(bundle)
         })
         .await
     }
 
-    async fn keep_modules(
+    async fn store_modules(
         &self,
         root: PathBuf,
         bundle: &mut Bundle,
         process: &Process,
     ) -> Result<(), ImageError> {
         for (path, mut file) in self.unpacking(move || find_modules(&root)).await? {
-            let room = self.images.room().await;
+            let permit = self.images.memory_permit().await;
             let read = self.unpacking(move || {
                 let mut bytes = Vec::new();
-                file.read_to_end(&mut bytes).map(|_| (digest_of(&bytes), bytes, room))
+                file.read_to_end(&mut bytes).map(|_| (digest_of(&bytes), bytes, permit))
             });
-            let (digest, bytes, _room) = read.await?;
+            let (digest, bytes, _memory) = read.await?;
             let size = bytes.len() as u64;
-            self.keep(&digest, stream::iter([Ok(bytes.into())]), size).await?;
+            self.store(&digest, stream::iter([Ok(bytes.into())]), size).await?;
             bundle.modules.insert(path, digest);
         }
         let Some(first) = bundle.modules.values().next() else {

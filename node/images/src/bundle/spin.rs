@@ -39,9 +39,9 @@ impl Pull<'_> {
             if !manifest.layers.iter().any(|layer| layer.digest == component.source.digest) {
                 return Err(invalid(format!("no layer holds the component {:?}", component.id)));
             }
-            self.keep_blob(manifest, &component.source.digest).await?;
+            self.store_blob(manifest, &component.source.digest).await?;
         }
-        let bundle = self.keep_bundle(id, async |directory: PathBuf| {
+        let bundle = self.store_bundle(id, async |directory: PathBuf| {
             let mut files = Files { directory, left: MAX_BYTES };
             for layer in manifest
                 .layers
@@ -49,9 +49,10 @@ impl Pull<'_> {
                 .filter(|it| [FILE_LAYER, ARCHIVE_LAYER].contains(&it.media_type.as_str()))
             {
                 let (file, is_archive) = (self.file_of(layer).await?, layer.media_type == ARCHIVE_LAYER);
-                let room = self.images.room().await;
-                (files, _) =
-                    self.unpacking(move || files.add_layer(file, is_archive).map(|()| (files, room))).await?;
+                let permit = self.images.memory_permit().await;
+                (files, _) = self
+                    .unpacking(move || files.add_layer(file, is_archive).map(|()| (files, permit)))
+                    .await?;
             }
             let listed = application.clone();
             self.unpacking(move || files.arrange(&listed)).await?;

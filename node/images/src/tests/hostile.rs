@@ -9,22 +9,22 @@ use hyper::body::Frame;
 
 use super::*;
 
-type Answer = Response<BoxBody<Bytes, io::Error>>;
+type Reply = Response<BoxBody<Bytes, io::Error>>;
 
 /// Produces a response from a request's path and `Authorization` header.
-type Rule = Arc<dyn Fn(&str, &str) -> Answer + Send + Sync>;
+type Rule = Arc<dyn Fn(&str, &str) -> Reply + Send + Sync>;
 
-pub(super) fn plain(status: u16, name: &'static str, value: &str, body: impl Into<Bytes>) -> Answer {
+pub(super) fn plain(status: u16, name: &'static str, value: &str, body: impl Into<Bytes>) -> Reply {
     let body = Full::new(body.into()).map_err(|never| match never {}).boxed();
     Response::builder().status(status).header(name, value).body(body).unwrap()
 }
 
-pub(super) fn ok(body: impl Into<Bytes>) -> Answer {
+pub(super) fn ok(body: impl Into<Bytes>) -> Reply {
     plain(200, "x", "", body)
 }
 
 /// An endless body of `size`-byte chunks, each after a pause.
-fn endless(size: usize, pause: Duration) -> Answer {
+fn endless(size: usize, pause: Duration) -> Reply {
     let pieces = stream::repeat(()).then(move |()| async move {
         tokio::time::sleep(pause).await;
         Ok(Frame::data(Bytes::from(vec![b'x'; size])))
@@ -39,10 +39,11 @@ pub(super) async fn registry(rule: Rule) -> SocketAddr {
         while let Ok((stream, _)) = listener.accept().await {
             let rule = rule.clone();
             let service = service_fn(move |request: Request<Incoming>| {
-                let shown = request.headers().get(header::AUTHORIZATION);
-                let shown = shown.and_then(|shown| shown.to_str().ok()).unwrap_or_default();
-                let answer = rule(&request.uri().to_string(), shown);
-                async move { Ok::<_, Infallible>(answer) }
+                let authorization = request.headers().get(header::AUTHORIZATION);
+                let authorization =
+                    authorization.and_then(|authorization| authorization.to_str().ok()).unwrap_or_default();
+                let response = rule(&request.uri().to_string(), authorization);
+                async move { Ok::<_, Infallible>(response) }
             });
             let server = hyper::server::conn::http1::Builder::new();
             tokio::spawn(async move { server.serve_connection(TokioIo::new(stream), service).await.ok() });
@@ -67,15 +68,15 @@ async fn pull_from(address: SocketAddr, logins: &[(&str, &str)]) -> Result<Arc<I
         let login = json!({"auths": {address.to_string(): {"username": username, "password": password}}});
         credentials.add_docker_config("login", login.to_string().as_bytes()).unwrap();
     }
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let client = kube::Client::try_from(kube::Config::new("http://127.0.0.1:1".parse().unwrap())).unwrap();
     let moment = Duration::from_millis(100);
     let patience =
         Timeouts { silence: moment * 20, window: moment, least_bytes: 1000, all: Duration::from_secs(20) };
-    let config = Config { folder: folder.path().to_owned(), max_bytes: 1 << 20, patience };
+    let config = Config { folder: directory.path().to_owned(), max_bytes: 1 << 20, patience };
     let images = Images::open(config, client).unwrap();
     let pulled = images.ensure(&format!("{address}/app:v1"), PullPolicy::Always, credentials).await;
-    let partial = std::fs::read_dir(folder.path().join("partial")).unwrap().count();
+    let partial = std::fs::read_dir(directory.path().join("partial")).unwrap().count();
     assert_eq!(partial, 0, "nothing unfinished is left");
     pulled.map(|ready| ready.image).map_err(|error| error.to_string())
 }
@@ -92,7 +93,7 @@ pub(super) fn manifest(digest: &str, size: u64) -> String {
 #[tokio::test]
 async fn transfers_without_end_are_given_up() {
     let layer = digest_of(WASM);
-    let with_blob = |size, blob: fn() -> Answer| -> Rule {
+    let with_blob = |size, blob: fn() -> Reply| -> Rule {
         let manifest = manifest(&layer, size);
         Arc::new(move |path, _| if path.contains("/blobs/") { blob() } else { ok(manifest.clone()) })
     };
@@ -118,7 +119,7 @@ async fn transfers_without_end_are_given_up() {
 }
 
 #[tokio::test]
-async fn a_registry_that_says_nothing_is_unavailable() {
+async fn a_stalled_registry_is_unavailable() {
     const UNAVAILABLE: &str = "because the registry is unavailable: ";
     // The registry accepts the request and never responds, or stalls in the middle of a manifest or a blob.
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -141,20 +142,20 @@ async fn a_registry_that_says_nothing_is_unavailable() {
 }
 
 #[tokio::test]
-async fn nobody_is_sent_to_where_no_registry_is() {
+async fn redirects_to_forbidden_addresses_are_refused() {
     // 0.0.0.0 reaches this machine, so this server detects a request that the node should not have sent.
     let reached = Arc::new(AtomicBool::new(false));
-    let hears = reached.clone();
+    let was_reached = reached.clone();
     let trap = registry(Arc::new(move |_, _| {
-        hears.store(true, Ordering::SeqCst);
+        was_reached.store(true, Ordering::SeqCst);
         ok("secret")
     }))
     .await;
     let elsewhere = format!("http://0.0.0.0:{}/latest", trap.port());
     let (to, realm) = (elsewhere.clone(), format!("Bearer realm=\"{elsewhere}\""));
     let redirects: Rule = Arc::new(move |_, _| plain(307, "location", &to, ""));
-    let asks: Rule = Arc::new(move |_, _| plain(401, "www-authenticate", &realm, ""));
-    for rule in [redirects, asks] {
+    let challenges: Rule = Arc::new(move |_, _| plain(401, "www-authenticate", &realm, ""));
+    for rule in [redirects, challenges] {
         let error = pull(rule).await.unwrap_err();
         assert!(error.contains("the registry refers to 0.0.0.0"), "{error}");
     }
@@ -165,12 +166,12 @@ async fn nobody_is_sent_to_where_no_registry_is() {
 }
 
 #[tokio::test]
-async fn tokens_and_passwords_are_shown_to_who_may_see_them() {
+async fn tokens_and_passwords_are_sent_only_to_their_recipients() {
     let login = [("u", "p")];
     let basic = "Basic dTpw";
     let layer = digest_of(WASM);
     let content = move |path: &str| if path.contains("/blobs/") { ok(WASM) } else { ok(manifest(&layer, 8)) };
-    let service = registry(Arc::new(move |path, shown| match shown {
+    let service = registry(Arc::new(move |path, authorization| match authorization {
         _ if !path.contains("scope=repository%3Aapp%3Apull") || !path.contains("service=s") => ok("{}"),
         "Basic dTpw" => ok(r#"{"token": "t"}"#),
         _ => plain(401, "x", "", ""),
@@ -179,13 +180,13 @@ async fn tokens_and_passwords_are_shown_to_who_may_see_them() {
     let realm = format!("Bearer realm=\"http://{service}/token\",service=\"s\"");
     let by_token: Rule = {
         let content = content.clone();
-        Arc::new(move |path, shown| match shown {
+        Arc::new(move |path, authorization| match authorization {
             "Bearer t" => content(path),
             _ => plain(401, "www-authenticate", &realm, ""),
         })
     };
-    let by_password: Rule = Arc::new(move |path, shown| match shown {
-        _ if shown == basic => content(path),
+    let by_password: Rule = Arc::new(move |path, authorization| match authorization {
+        _ if authorization == basic => content(path),
         _ => plain(401, "www-authenticate", "Basic realm=\"r\"", ""),
     });
     for rule in [by_token, by_password] {
@@ -200,10 +201,10 @@ async fn tokens_and_passwords_are_shown_to_who_may_see_them() {
 #[tokio::test]
 async fn a_registry_on_this_machine_that_wants_tls_is_left_to_the_daemon() {
     let fixture = Fixture::new(Content::default()).await;
-    for (said, is_unreached) in [("Client sent an HTTP request to an HTTPS server.\n", true), ("no", false)] {
-        let address = registry(Arc::new(move |_, _| plain(400, "x", "", said))).await;
+    for (body, is_unreached) in [("Client sent an HTTP request to an HTTPS server.\n", true), ("no", false)] {
+        let address = registry(Arc::new(move |_, _| plain(400, "x", "", body))).await;
         let name = format!("{address}/app:v1");
         let pulled = fixture.images.ensure(&name, PullPolicy::Always, Credentials::default()).await;
-        assert_eq!(pulled.unwrap_err().is_unreached(), is_unreached, "{said}");
+        assert_eq!(pulled.unwrap_err().is_unreached(), is_unreached, "{body}");
     }
 }

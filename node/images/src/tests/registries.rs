@@ -32,12 +32,18 @@ impl Fake {
             async move {
                 let (head, body) = request.into_parts();
                 let body = body.collect().await?.to_bytes();
-                let shown = head.headers.get("authorization").map_or("", |value| value.to_str().unwrap());
-                let line = format!("{} {} {shown} {}", head.method, head.uri, String::from_utf8_lossy(&body));
+                let authorization =
+                    head.headers.get("authorization").map_or("", |value| value.to_str().unwrap());
+                let line = format!(
+                    "{} {} {authorization} {}",
+                    head.method,
+                    head.uri,
+                    String::from_utf8_lossy(&body)
+                );
                 let (content, digest, log) = &*shared;
                 let number = lock(log).len();
                 let mut reply =
-                    rule(&line, address, number).unwrap_or_else(|| content.answer(head.uri.path()));
+                    rule(&line, address, number).unwrap_or_else(|| content.respond(head.uri.path()));
                 reply.headers_mut().insert("docker-content-digest", digest.parse().unwrap());
                 lock(log).push(line);
                 Ok::<_, hyper::Error>(reply)

@@ -45,7 +45,7 @@ impl Daemon for FakeDaemon {
 }
 
 /// Waits until another task holds or waits for a memory permit.
-async fn room_is_wanted(images: &Images) {
+async fn memory_permit_is_requested(images: &Images) {
     let wanted = async {
         while Arc::strong_count(&images.inner.in_memory) == 1 {
             tokio::task::yield_now().await;
@@ -78,7 +78,7 @@ async fn layers_come_without_room_in_memory_and_are_unpacked_with_it() {
     let fixture = Fixture::new(content).await;
     let all = fixture.images.inner.in_memory.try_acquire_many(IN_MEMORY.try_into().unwrap()).unwrap();
     let make_room = async {
-        room_is_wanted(&fixture.images).await;
+        memory_permit_is_requested(&fixture.images).await;
         assert_eq!(fixture.requests(), 3, "manifest, config and layer");
         drop(all);
     };

@@ -12,9 +12,9 @@ use super::*;
 async fn private_image() -> String {
     let basic = |password: &str| format!("Basic {}", STANDARD.encode(format!("u:{password}")));
     let (good, blind) = (basic("good"), basic("blind"));
-    let address = registry(Arc::new(move |path, shown| match shown {
-        _ if shown == blind => plain(404, "x", "", ""),
-        _ if shown != good => plain(401, "www-authenticate", "Basic realm=\"r\"", ""),
+    let address = registry(Arc::new(move |path, authorization| match authorization {
+        _ if authorization == blind => plain(404, "x", "", ""),
+        _ if authorization != good => plain(401, "www-authenticate", "Basic realm=\"r\"", ""),
         _ if path.contains("/blobs/") => ok(WASM),
         _ => ok(manifest(&digest_of(WASM), 8)),
     }))
@@ -43,8 +43,8 @@ fn read(namespace: &str, secrets: &[&str], image: &str) -> Credentials {
 
 /// Opens the store as a starting node would, and returns whether a pod gets the image. Running it and mounting it as a
 /// volume must agree.
-async fn gets(folder: &TempDir, image: &str, policy: PullPolicy, credentials: Credentials) -> bool {
-    let images = open(folder, "127.0.0.1:1".parse().unwrap());
+async fn gets(directory: &TempDir, image: &str, policy: PullPolicy, credentials: Credentials) -> bool {
+    let images = open(directory, "127.0.0.1:1".parse().unwrap());
     let runs = images.ensure(image, policy, credentials.clone()).await.is_ok();
     assert_eq!(images.tree(image, policy, credentials).await.is_ok(), runs, "as a volume");
     runs
@@ -52,39 +52,42 @@ async fn gets(folder: &TempDir, image: &str, policy: PullPolicy, credentials: Cr
 
 #[tokio::test]
 async fn each_login_that_matches_is_tried() {
-    let (image, folder) = (private_image().await, tempfile::tempdir().unwrap());
-    assert!(!gets(&folder, &image, PullPolicy::Always, read("a", &["expired", "blind"], &image)).await);
+    let (image, directory) = (private_image().await, tempfile::tempdir().unwrap());
+    assert!(!gets(&directory, &image, PullPolicy::Always, read("a", &["expired", "blind"], &image)).await);
     let all = read("a", &["expired", "blind", "good"], &image);
-    assert!(gets(&folder, &image, PullPolicy::Always, all).await);
-    assert!(!gets(&folder, &image, PullPolicy::Never, named("a", &["expired"])).await);
+    assert!(gets(&directory, &image, PullPolicy::Always, all).await);
+    assert!(!gets(&directory, &image, PullPolicy::Never, named("a", &["expired"])).await);
 }
 
 #[tokio::test]
 async fn a_private_image_on_the_node_is_only_for_pods_with_a_secret_that_got_it() {
-    let (image, folder) = (private_image().await, tempfile::tempdir().unwrap());
-    assert!(gets(&folder, &image, PullPolicy::IfNotPresent, read("a", &["good"], &image)).await);
+    let (image, directory) = (private_image().await, tempfile::tempdir().unwrap());
+    assert!(gets(&directory, &image, PullPolicy::IfNotPresent, read("a", &["good"], &image)).await);
     for policy in [PullPolicy::IfNotPresent, PullPolicy::Never] {
-        assert!(gets(&folder, &image, policy, named("a", &["good"])).await, "as while the API is away");
-        for stranger in [named("a", &[]), named("b", &["good"]), read("b", &["expired"], &image)] {
-            assert!(!gets(&folder, &image, policy, stranger).await, "{policy:?}");
+        assert!(gets(&directory, &image, policy, named("a", &["good"])).await, "as while the API is away");
+        for unauthorized in [named("a", &[]), named("b", &["good"]), read("b", &["expired"], &image)] {
+            assert!(!gets(&directory, &image, policy, unauthorized).await, "{policy:?}");
         }
     }
-    assert!(gets(&folder, &image, PullPolicy::IfNotPresent, read("b", &["good"], &image)).await);
+    assert!(gets(&directory, &image, PullPolicy::IfNotPresent, read("b", &["good"], &image)).await);
     for namespace in ["a", "b"] {
-        assert!(gets(&folder, &image, PullPolicy::Never, named(namespace, &["good"])).await, "{namespace}");
+        assert!(
+            gets(&directory, &image, PullPolicy::Never, named(namespace, &["good"])).await,
+            "{namespace}"
+        );
     }
 }
 
 #[tokio::test]
 async fn another_registry_gets_nothing_by_naming_a_digest() {
-    let (image, folder) = (private_image().await, tempfile::tempdir().unwrap());
-    assert!(gets(&folder, &image, PullPolicy::Always, read("a", &["good"], &image)).await);
+    let (image, directory) = (private_image().await, tempfile::tempdir().unwrap());
+    assert!(gets(&directory, &image, PullPolicy::Always, read("a", &["good"], &image)).await);
     let thief = registry(Arc::new(|path, _| match path.contains("/blobs/") {
         true => plain(404, "x", "", ""),
         false => ok(manifest(&digest_of(WASM), 8)),
     }))
     .await;
-    assert!(!gets(&folder, &format!("{thief}/app:v1"), PullPolicy::Always, named("b", &[])).await);
+    assert!(!gets(&directory, &format!("{thief}/app:v1"), PullPolicy::Always, named("b", &[])).await);
 }
 
 #[tokio::test]
@@ -100,8 +103,8 @@ async fn pods_without_secrets_share_a_pull_across_namespaces() {
 
 #[tokio::test]
 async fn pulls_at_the_same_time_keep_each_others_secret() {
-    let (image, folder) = (private_image().await, tempfile::tempdir().unwrap());
-    let start = || open(&folder, "127.0.0.1:1".parse().unwrap());
+    let (image, directory) = (private_image().await, tempfile::tempdir().unwrap());
+    let start = || open(&directory, "127.0.0.1:1".parse().unwrap());
     let images = start();
     let pulls = ["a", "b"]
         .map(|namespace| images.ensure(&image, PullPolicy::IfNotPresent, read(namespace, &["good"], &image)));
