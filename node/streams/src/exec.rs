@@ -59,11 +59,12 @@ impl Streams {
         let Some(console) = self.consoles.find(namespace, pod, container) else {
             return text(StatusCode::NOT_FOUND, format!("container not found (\"{container}\")"));
         };
-        let agreed = StreamOptions::from_query(request.uri().query().unwrap_or_default()).and_then(|asked| {
-            allowed(verb, &console, &asked, container)?;
-            Ok((asked, agreed(&UpgradeRequest::of(request.headers()))?))
-        });
-        let (asked, protocol) = match agreed {
+        let agreed =
+            StreamOptions::from_query(request.uri().query().unwrap_or_default()).and_then(|options| {
+                allowed(verb, &console, &options, container)?;
+                Ok((options, agreed(&UpgradeRequest::of(request.headers()))?))
+            });
+        let (options, protocol) = match agreed {
             Ok(agreed) => agreed,
             Err(why) => return text(StatusCode::BAD_REQUEST, why),
         };
@@ -72,19 +73,19 @@ impl Streams {
             Transport::Spdy => to_spdy(spdy::PROTOCOL),
         };
         self.sessions.take(request, response, move |connection| async move {
-            serve(verb, &console, asked, protocol, connection).await;
+            serve(verb, &console, options, protocol, connection).await;
         })
     }
 }
 
 /// Checks that the container supports the request. The error gives the reason and an alternative.
-fn allowed(verb: Verb, console: &Console, asked: &StreamOptions, container: &str) -> Result<(), String> {
+fn allowed(verb: Verb, console: &Console, options: &StreamOptions, container: &str) -> Result<(), String> {
     match (verb, &console.exec) {
         (Verb::Exec, None) => Err(format!(
             "container {container} is WebAssembly: it has no shell and no other programs to run. Use \
              kubectl logs to see its output, and kubectl port-forward to send it requests"
         )),
-        (Verb::Exec, Some(_)) if asked.command.is_empty() => {
+        (Verb::Exec, Some(_)) if options.command.is_empty() => {
             Err("you must specify at least one command for the container".to_owned())
         }
         _ => Ok(()),
@@ -112,19 +113,19 @@ fn agreed(wanted: &UpgradeRequest<'_>) -> Result<Transport, String> {
 async fn serve(
     verb: Verb,
     console: &Console,
-    asked: StreamOptions,
+    options: StreamOptions,
     protocol: Transport,
     connection: TokioIo<Upgraded>,
 ) {
     let program = Box::pin(async {
         match (verb, &console.exec) {
-            (Verb::Exec, Some(exec)) => exec.spawn(&asked).await,
-            _ => console.attach.attach(&asked).await,
+            (Verb::Exec, Some(exec)) => exec.spawn(&options).await,
+            _ => console.attach.attach(&options).await,
         }
     });
     let served = match protocol {
-        Transport::WebSocket(protocol) => web_socket::serve(connection, protocol, &asked, program).await,
-        Transport::Spdy => spdy::serve(connection, &asked, program).await,
+        Transport::WebSocket(protocol) => web_socket::serve(connection, protocol, &options, program).await,
+        Transport::Spdy => spdy::serve(connection, &options, program).await,
     };
     if let Err(error) = served {
         tracing::debug!(error = &error as &dyn std::error::Error, "exec or attach session failed");

@@ -133,7 +133,7 @@ struct Target {
     address: IpAddr,
     /// Cancelled before the address can be assigned to another pod.
     lease: CancellationToken,
-    doors: PodDialer,
+    dialer: PodDialer,
 }
 
 /// The protocol of the client's connection.
@@ -182,8 +182,8 @@ impl PortForwarder {
             Protocol::SpdyInWebSocket => to_web_socket(request.headers(), SPDY_IN_WEBSOCKET),
             Protocol::Channels(_) => to_web_socket(request.headers(), CHANNELS),
         };
-        let doors = self.pods.clone();
-        let target = Arc::new(Target { pod: format!("{namespace}/{pod}"), address, lease, doors });
+        let dialer = self.pods.clone();
+        let target = Arc::new(Target { pod: format!("{namespace}/{pod}"), address, lease, dialer });
         self.sessions.take(request, response, |connection| serve(protocol, target, connection))
     }
 }
@@ -277,7 +277,7 @@ enum SessionError {
 
 /// Relays bytes between the client and one connection to the pod, until the pod closes it. `up` yields the client's
 /// data, and its end is forwarded. `frame` encodes data for the client.
-async fn carry(
+async fn relay(
     target: &Target,
     port: u16,
     mut up: mpsc::Receiver<Bytes>,
@@ -285,7 +285,7 @@ async fn carry(
     frame: impl Fn(&[u8]) -> Bytes,
 ) -> Result<(), String> {
     let failed = |error: io::Error| format!("error forwarding port {port} to pod {}: {error}", target.pod);
-    let stream = target.doors.connect_within(SocketAddr::new(target.address, port)).await.map_err(failed)?;
+    let stream = target.dialer.connect_within(SocketAddr::new(target.address, port)).await.map_err(failed)?;
     // Checked after connecting, since the address may have been reassigned meanwhile.
     if target.lease.is_cancelled() {
         return Err(failed(io::Error::other(SessionError::Gone)));

@@ -21,7 +21,7 @@ pub(crate) const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream
 /// Tracks the open upgraded connections. A cheap handle.
 #[derive(Clone)]
 pub(crate) struct Upgrades {
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Upgrades {
 impl Upgrades {
     /// Allows at most `most` concurrent connections, which all end on `shutdown`.
     pub(crate) fn new(most: usize, shutdown: CancellationToken) -> Self {
-        Self { room: Arc::new(Semaphore::new(most)), tasks: TaskTracker::new(), shutdown }
+        Self { permits: Arc::new(Semaphore::new(most)), tasks: TaskTracker::new(), shutdown }
     }
 
     /// Waits until all connections have ended.
@@ -39,17 +39,17 @@ impl Upgrades {
     }
 
     /// Drives an outbound connection until it ends. Returns `false` if the limit is reached.
-    pub(crate) fn keep<E: std::fmt::Display>(
+    pub(crate) fn drive<E: std::fmt::Display>(
         &self,
         connection: impl Future<Output = Result<(), E>> + Send + 'static,
     ) -> bool {
-        let Ok(place) = Arc::clone(&self.room).try_acquire_owned() else { return false };
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else { return false };
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move {
             if let Some(Err(error)) = shutdown.run_until_cancelled(connection).await {
                 tracing::debug!(%error, "connection to pod failed");
             }
-            drop(place);
+            drop(permit);
         });
         true
     }
@@ -64,7 +64,7 @@ impl Upgrades {
     where
         F: Future<Output = ()> + Send,
     {
-        let Ok(place) = Arc::clone(&self.room).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             return text(StatusCode::TOO_MANY_REQUESTS, "too many sessions of this kind on this node");
         };
         let upgraded = hyper::upgrade::on(request);
@@ -77,7 +77,7 @@ impl Upgrades {
                 }
             };
             shutdown.run_until_cancelled(served).await;
-            drop(place);
+            drop(permit);
         });
         response
     }

@@ -17,7 +17,7 @@ use crate::spdy;
 /// A session without traffic in either direction is closed after this, as upstream. kubectl's pings keep it open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
 /// Timeout for the client to acknowledge the close.
-const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of heartbeats, which detect a disconnect while the client's messages are not being read.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
@@ -68,25 +68,25 @@ pub(super) enum Error {
 
 /// Relays messages in both directions until the program exits or the client disconnects.
 pub(super) async fn run(
-    asked: &StreamOptions,
+    options: &StreamOptions,
     program: impl Future<Output = Result<Program, String>>,
     mut incoming: impl Stream<Item = Result<ClientMessage, Error>> + Unpin,
     mut outgoing: impl Sink<ServerMessage, Error = Error> + Unpin,
 ) -> Result<(), Error> {
     let outcome = match program.await {
-        Ok(program) => carry(asked, program, &mut incoming, &mut outgoing).await?,
+        Ok(program) => relay(options, program, &mut incoming, &mut outgoing).await?,
         Err(why) => Outcome::Failed(format!("error executing command in container: {why}")),
     };
     outgoing.send(ServerMessage::Outcome(outcome)).await?;
     outgoing.close().await?;
     // The client treats it as a failure if the connection closes before it has acknowledged the close.
-    let answered = async { while let Some(Ok(_)) = incoming.next().await {} };
-    tokio::time::timeout(GOODBYE_TIMEOUT, answered).await.ok();
+    let acknowledged = async { while let Some(Ok(_)) = incoming.next().await {} };
+    tokio::time::timeout(CLOSE_TIMEOUT, acknowledged).await.ok();
     Ok(())
 }
 
-async fn carry(
-    asked: &StreamOptions,
+async fn relay(
+    options: &StreamOptions,
     program: Program,
     incoming: &mut (impl Stream<Item = Result<ClientMessage, Error>> + Unpin),
     outgoing: &mut (impl Sink<ServerMessage, Error = Error> + Unpin),
@@ -97,8 +97,8 @@ async fn carry(
     let idle = async { while tokio::time::timeout(IDLE_TIMEOUT, active.notified()).await.is_ok() {} };
     let lost = tokio::select! {
         // Cancel-safe: the session ends with whichever ends first.
-        told = tell(asked, output, outgoing, &active, &stalled) => told?,
-        heard = hear(asked, input, incoming, &sizes, &active, &stalled) => return Err(heard),
+        result = forward_output(options, output, outgoing, &active, &stalled) => result?,
+        disconnect = forward_input(options, input, incoming, &sizes, &active, &stalled) => return Err(disconnect),
         () = resize(&*control, wanted) => None,
         () = idle => return Err(Error::Idle),
     };
@@ -109,15 +109,15 @@ async fn carry(
 }
 
 /// Forwards the program's output. Returns the error that interrupted it, if any.
-async fn tell(
-    asked: &StreamOptions,
+async fn forward_output(
+    options: &StreamOptions,
     mut output: BoxStream<'static, Result<(logs::Stream, Bytes), String>>,
     outgoing: &mut (impl Sink<ServerMessage, Error = Error> + Unpin),
     active: &Notify,
     stalled: &Notify,
 ) -> Result<Option<String>, Error> {
     // As upstream, an empty message signals that the program is ready for input.
-    let first = if asked.stdout { logs::Stream::Stdout } else { logs::Stream::Stderr };
+    let first = if options.stdout { logs::Stream::Stdout } else { logs::Stream::Stderr };
     outgoing.send(ServerMessage::Output(first, Bytes::new())).await?;
     loop {
         let piece = tokio::select! {
@@ -134,28 +134,28 @@ async fn tell(
             None => return Ok(None),
         };
         active.notify_one();
-        if asked.hears(stream) && !bytes.is_empty() {
+        if options.hears(stream) && !bytes.is_empty() {
             outgoing.send(ServerMessage::Output(stream, bytes)).await?;
         }
     }
 }
 
 /// Forwards the client's input until it disconnects.
-async fn hear(
-    asked: &StreamOptions,
+async fn forward_input(
+    options: &StreamOptions,
     mut input: Box<dyn Input>,
     incoming: &mut (impl Stream<Item = Result<ClientMessage, Error>> + Unpin),
     sizes: &watch::Sender<Option<Size>>,
     active: &Notify,
     stalled: &Notify,
 ) -> Error {
-    while let Some(said) = incoming.next().await {
+    while let Some(message) = incoming.next().await {
         active.notify_one();
-        match said {
-            Ok(ClientMessage::Input(bytes)) if asked.stdin => {
+        match message {
+            Ok(ClientMessage::Input(bytes)) if options.stdin => {
                 wait_for_program(input.write(bytes), stalled).await
             }
-            Ok(ClientMessage::InputEnded) if asked.stdin => wait_for_program(input.end(), stalled).await,
+            Ok(ClientMessage::InputEnded) if options.stdin => wait_for_program(input.end(), stalled).await,
             Ok(ClientMessage::Size(size)) => drop(sizes.send_replace(Some(size))),
             Ok(_) => {}
             Err(error) => return error,

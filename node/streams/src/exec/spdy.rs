@@ -50,20 +50,20 @@ impl StreamIds {
     }
 
     /// Whether all streams that the client requested are open.
-    fn are_all(&self, asked: &StreamOptions) -> bool {
+    fn are_all(&self, options: &StreamOptions) -> bool {
         let there = |number: u32, wanted: bool| number > 0 || !wanted;
         there(self.error, true)
-            && there(self.stdin, asked.stdin)
-            && there(self.stdout, asked.stdout)
-            && there(self.stderr, asked.stderr)
-            && there(self.resize, asked.tty)
+            && there(self.stdin, options.stdin)
+            && there(self.stdout, options.stdout)
+            && there(self.stderr, options.stderr)
+            && there(self.resize, options.tty)
     }
 }
 
 /// Serves until the program exits or the client disconnects.
 pub(super) async fn serve<T>(
     connection: T,
-    asked: &StreamOptions,
+    options: &StreamOptions,
     program: impl Future<Output = Result<Program, String>>,
 ) -> Result<(), Error>
 where
@@ -79,26 +79,26 @@ where
         }
         write.shutdown().await.ok();
     };
-    let talked = async move {
+    let served = async move {
         let mut client = Client::new(read, out.clone());
-        let opened = tokio::time::timeout(OPEN_TIMEOUT, client.open(asked));
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, client.open(options));
         let numbers = opened.await.unwrap_or(Err(Error::Left))?;
-        let outgoing = sink::unfold(out, move |out, told| async move {
-            for frame in frames(numbers, told) {
-                say(&out, frame).await?;
+        let outgoing = sink::unfold(out, move |out, message| async move {
+            for frame in frames(numbers, message) {
+                send_frame(&out, frame).await?;
             }
             Ok(out)
         });
-        session::run(asked, program, Box::pin(client.says()), Box::pin(outgoing)).await
+        session::run(options, program, Box::pin(client.messages()), Box::pin(outgoing)).await
     };
     // The writer ends when all senders are dropped.
-    let (talked, ()) = tokio::join!(talked, written);
-    talked
+    let (served, ()) = tokio::join!(served, written);
+    served
 }
 
 /// Encodes a message to the client as frames.
-fn frames(numbers: StreamIds, told: ServerMessage) -> Vec<Bytes> {
-    match told {
+fn frames(numbers: StreamIds, message: ServerMessage) -> Vec<Bytes> {
+    match message {
         ServerMessage::Output(logs::Stream::Stdout, bytes) => vec![spdy::data(numbers.stdout, &bytes, false)],
         // A client that requested no output has no stream for the initial empty message.
         ServerMessage::Output(logs::Stream::Stderr, _) if numbers.stderr == 0 => Vec::new(),
@@ -123,36 +123,36 @@ struct Client<T> {
     /// Frames to send to the client.
     out: mpsc::Sender<Bytes>,
     /// Messages received and not yet forwarded.
-    said: VecDeque<ClientMessage>,
+    received: VecDeque<ClientMessage>,
 }
 
 impl<T: AsyncRead> Client<T> {
     fn new(read: ReadHalf<T>, out: mpsc::Sender<Bytes>) -> Self {
         let (decoder, deflater) = (Decoder::new(), Deflater::new());
-        Self { read, decoder, deflater, numbers: StreamIds::default(), out, said: VecDeque::new() }
+        Self { read, decoder, deflater, numbers: StreamIds::default(), out, received: VecDeque::new() }
     }
 
     /// Waits until the client has opened its streams.
-    async fn open(&mut self, asked: &StreamOptions) -> Result<StreamIds, Error> {
-        while !self.numbers.are_all(asked) {
+    async fn open(&mut self, options: &StreamOptions) -> Result<StreamIds, Error> {
+        while !self.numbers.are_all(options) {
             // Nothing consumes the queue yet.
-            self.said.retain(|said| !matches!(said, ClientMessage::Nothing));
-            if self.said.len() > QUEUE {
+            self.received.retain(|message| !matches!(message, ClientMessage::Nothing));
+            if self.received.len() > QUEUE {
                 return Err(Malformed::Early.into());
             }
-            self.hear().await?;
+            self.receive().await?;
         }
         Ok(self.numbers)
     }
 
-    fn says(self) -> impl Stream<Item = Result<ClientMessage, Error>> {
+    fn messages(self) -> impl Stream<Item = Result<ClientMessage, Error>> {
         stream::unfold(Some(self), |client| async move {
             let mut client = client?;
             loop {
-                if let Some(said) = client.said.pop_front() {
-                    return Some((Ok(said), Some(client)));
+                if let Some(message) = client.received.pop_front() {
+                    return Some((Ok(message), Some(client)));
                 }
-                match client.hear().await {
+                match client.receive().await {
                     Ok(()) => {}
                     Err(Error::Left) => return None,
                     Err(error) => return Some((Err(error), None)),
@@ -162,7 +162,7 @@ impl<T: AsyncRead> Client<T> {
     }
 
     /// Reads and decodes the next bytes from the client.
-    async fn hear(&mut self) -> Result<(), Error> {
+    async fn receive(&mut self) -> Result<(), Error> {
         let mut piece = BytesMut::with_capacity(PIECE_BYTES);
         if self.read.read_buf(&mut piece).await.unwrap_or(0) == 0 {
             return Err(Error::Left);
@@ -172,44 +172,44 @@ impl<T: AsyncRead> Client<T> {
             self.take(frame).await?;
         }
         // Any read counts as activity.
-        self.said.push_back(ClientMessage::Nothing);
+        self.received.push_back(ClientMessage::Nothing);
         Ok(())
     }
 
     async fn take(&mut self, frame: Frame) -> Result<(), Error> {
         match frame {
             Frame::Open { stream, headers, .. } => {
-                let place = headers.get("streamtype").and_then(|kind| self.numbers.of(kind));
-                let answer = match place.filter(|place| **place == 0) {
-                    Some(place) => {
-                        *place = stream;
+                let field = headers.get("streamtype").and_then(|kind| self.numbers.of(kind));
+                let reply = match field.filter(|field| **field == 0) {
+                    Some(field) => {
+                        *field = stream;
                         spdy::accept(stream, &mut self.deflater)
                     }
                     None => spdy::refuse(stream),
                 };
-                say(&self.out, answer).await?;
+                send_frame(&self.out, reply).await?;
             }
             // 0 is not a valid stream ID, and would match the streams that are not open.
             Frame::Data { stream: 0, .. } => {}
             Frame::Data { stream, bytes, is_last } if stream == self.numbers.stdin => {
                 if !bytes.is_empty() {
-                    self.said.push_back(ClientMessage::Input(bytes));
+                    self.received.push_back(ClientMessage::Input(bytes));
                 }
                 if is_last {
-                    self.said.push_back(ClientMessage::InputEnded);
+                    self.received.push_back(ClientMessage::InputEnded);
                 }
             }
             Frame::Data { stream, bytes, .. } if stream == self.numbers.resize && !bytes.is_empty() => {
                 let size = serde_json::from_slice(&bytes).map_err(|_| Malformed::Size)?;
-                self.said.push_back(ClientMessage::Size(size));
+                self.received.push_back(ClientMessage::Size(size));
             }
-            Frame::Ping { number } => say(&self.out, spdy::pong(number)).await?,
+            Frame::Ping { number } => send_frame(&self.out, spdy::pong(number)).await?,
             Frame::Data { .. } | Frame::Reset { .. } | Frame::GoAway => {}
         }
         Ok(())
     }
 }
 
-async fn say(out: &mpsc::Sender<Bytes>, frame: Bytes) -> Result<(), Error> {
+async fn send_frame(out: &mpsc::Sender<Bytes>, frame: Bytes) -> Result<(), Error> {
     out.send(frame).await.map_err(|_| Error::Left)
 }

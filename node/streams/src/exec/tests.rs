@@ -50,19 +50,19 @@ impl Input for Pipe {
 
 fn echo(code: i64) -> (Program, mpsc::UnboundedReceiver<Size>) {
     let (input, program) = tokio::io::duplex(1 << 10);
-    let heard = futures::stream::unfold(program, |mut program| async {
+    let echoed = futures::stream::unfold(program, |mut program| async {
         let mut piece = vec![0; 1 << 10];
         let read = program.read(&mut piece).await.unwrap();
         piece.truncate(read);
         (read > 0).then_some((Ok((Stream::Stdout, piece.into())), program))
     });
     let last = futures::stream::iter([Ok((Stream::Stderr, Bytes::from_static(b"bye")))]);
-    let (sizes, told) = mpsc::unbounded_channel();
+    let (sizes, resizes) = mpsc::unbounded_channel();
     let control = Box::new(Echo { code, sizes });
-    (Program { output: heard.chain(last).boxed(), input: Box::new(Pipe(input)), control }, told)
+    (Program { output: echoed.chain(last).boxed(), input: Box::new(Pipe(input)), control }, resizes)
 }
 
-fn asked(query: &str) -> StreamOptions {
+fn options(query: &str) -> StreamOptions {
     StreamOptions::from_query(query).unwrap()
 }
 
@@ -72,23 +72,23 @@ async fn begin(
     program: Result<Program, String>,
 ) -> WebSocketStream<DuplexStream> {
     let (client, node) = tokio::io::duplex(1 << 16);
-    let asked = asked(query);
-    tokio::spawn(async move { web_socket::serve(node, protocol, &asked, async { program }).await });
+    let options = options(query);
+    tokio::spawn(async move { web_socket::serve(node, protocol, &options, async { program }).await });
     WebSocketStream::from_raw_socket(client, Role::Client, None).await
 }
 
 /// Collects what the node sends on each stream, until it closes the connection.
 async fn all(socket: &mut WebSocketStream<DuplexStream>) -> [String; 4] {
-    let mut said = [const { String::new() }; 4];
+    let mut received = [const { String::new() }; 4];
     loop {
         let message = tokio::time::timeout(Duration::from_secs(20), socket.next()).await.expect("in time");
         match message.expect("a goodbye comes first").unwrap() {
             Message::Binary(bytes) => {
-                said[usize::from(bytes[0])].push_str(std::str::from_utf8(&bytes[1..]).unwrap());
+                received[usize::from(bytes[0])].push_str(std::str::from_utf8(&bytes[1..]).unwrap());
             }
-            Message::Close(goodbye) => {
-                assert_eq!(goodbye.map(|goodbye| goodbye.code), Some(CloseCode::Normal));
-                return said;
+            Message::Close(close_frame) => {
+                assert_eq!(close_frame.map(|close_frame| close_frame.code), Some(CloseCode::Normal));
+                return received;
             }
             other => panic!("{other:?}"),
         }
@@ -96,7 +96,7 @@ async fn all(socket: &mut WebSocketStream<DuplexStream>) -> [String; 4] {
 }
 
 #[tokio::test]
-async fn a_program_hears_and_says_until_its_input_ends() {
+async fn a_program_reads_and_writes_until_its_input_ends() {
     let (program, mut sizes) = echo(0);
     let mut socket = begin(Protocol::V5, "stdin=true&stdout=true&stderr=true&command=x", Ok(program)).await;
     let send = async |socket: &mut WebSocketStream<_>, messages: &[&'static [u8]]| {
@@ -126,8 +126,8 @@ async fn the_outcome_has_the_exit_code_or_the_reason() {
     let [.., outcome] = all(&mut socket).await;
     let outcome: serde_json::Value = serde_json::from_str(&outcome).unwrap();
     assert_eq!(outcome["status"], "Failure");
-    let told = "Internal error occurred: error executing command in container: no such container";
-    assert_eq!(outcome["message"], told);
+    let expected_message = "Internal error occurred: error executing command in container: no such container";
+    assert_eq!(outcome["message"], expected_message);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn messages_mean_the_same_in_every_form() {
     }
     let output =
         |stream, text: &'static str| ServerMessage::Output(stream, Bytes::from_static(text.as_bytes()));
-    for (protocol, told, expected) in [
+    for (protocol, outgoing, expected) in [
         (Protocol::V4, output(Stream::Stderr, "no"), Some(Message::binary(&b"\x02no"[..]))),
         (Protocol::V4Base64, output(Stream::Stdout, "ls"), Some(Message::text("1bHM="))),
         (Protocol::V1, ServerMessage::Outcome(Outcome::Done), None),
@@ -164,7 +164,7 @@ fn messages_mean_the_same_in_every_form() {
             Some(Message::binary(&b"\x03command terminated with exit code 2"[..])),
         ),
     ] {
-        assert_eq!(protocol.message(&told), expected);
+        assert_eq!(protocol.message(&outgoing), expected);
     }
 }
 
@@ -173,8 +173,8 @@ async fn a_spdy_client_has_a_stream_for_each_of_the_programs() {
     use crate::spdy::{self as frames, Deflater};
     let (mut client, node) = tokio::io::duplex(1 << 16);
     let served = tokio::spawn(async move {
-        let asked = asked("stdin=1&stdout=1&stderr=1&command=x");
-        spdy::serve(node, &asked, async { Ok(echo(4).0) }).await
+        let options = options("stdin=1&stdout=1&stderr=1&command=x");
+        spdy::serve(node, &options, async { Ok(echo(4).0) }).await
     });
     let (mut deflater, mut sent) = (Deflater::new(), Vec::new());
     for (stream, kind) in [(1, "error"), (3, "stdin"), (5, "stdout"), (7, "stderr")] {
@@ -182,19 +182,19 @@ async fn a_spdy_client_has_a_stream_for_each_of_the_programs() {
     }
     sent.extend(frames::data(3, b"hello", true));
     client.write_all(&sent).await.unwrap();
-    let (mut heard, mut ended) = ([const { String::new() }; 8], 0);
+    let (mut received, mut ended) = ([const { String::new() }; 8], 0);
     while ended < 3 {
         let mut head = [0; 8];
         client.read_exact(&mut head).await.unwrap();
         let mut content = vec![0; u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize];
         client.read_exact(&mut content).await.unwrap();
         if head[0] >> 7 == 0 {
-            heard[usize::from(head[3])].push_str(std::str::from_utf8(&content).unwrap());
+            received[usize::from(head[3])].push_str(std::str::from_utf8(&content).unwrap());
             ended += u32::from(head[4] & 1);
         }
     }
-    assert_eq!((heard[5].as_str(), heard[7].as_str()), ("hello", "bye"));
-    assert!(heard[1].contains("command terminated with exit code 4"), "{}", heard[1]);
+    assert_eq!((received[5].as_str(), received[7].as_str()), ("hello", "bye"));
+    assert!(received[1].contains("command terminated with exit code 4"), "{}", received[1]);
     drop(client);
     served.await.unwrap().unwrap();
 }
@@ -206,12 +206,12 @@ async fn a_spdy_client_cannot_pile_up_input_before_its_streams_are_open() {
     let mut sent = tests::open(&mut Deflater::new(), 3, &[("streamtype", "stdin")]).to_vec();
     (0..100).for_each(|_| sent.extend(frames::data(3, b"more", false)));
     client.write_all(&sent).await.unwrap();
-    let served = spdy::serve(node, &asked("stdin=1&command=x"), async { Ok(echo(0).0) }).await;
+    let served = spdy::serve(node, &options("stdin=1&command=x"), async { Ok(echo(0).0) }).await;
     assert!(matches!(served, Err(session::Error::Malformed(Malformed::Early))), "{served:?}");
 }
 
 /// A program that neither writes nor reads, as long as the returned end of its input is held.
-fn deaf() -> (Program, DuplexStream) {
+fn unresponsive() -> (Program, DuplexStream) {
     let (input, unread) = tokio::io::duplex(1);
     let output = futures::stream::pending().boxed();
     (Program { output, input: Box::new(Pipe(input)), control: echo(0).0.control }, unread)
@@ -219,9 +219,9 @@ fn deaf() -> (Program, DuplexStream) {
 
 #[tokio::test]
 async fn a_client_that_leaves_while_its_input_waits_ends_its_session() {
-    let ((program, _unread), (client, node)) = (deaf(), tokio::io::duplex(1 << 16));
-    let asked = asked("stdin=1&stdout=1");
-    let served = web_socket::serve(node, Protocol::V5, &asked, async { Ok(program) });
+    let ((program, _unread), (client, node)) = (unresponsive(), tokio::io::duplex(1 << 16));
+    let options = options("stdin=1&stdout=1");
+    let served = web_socket::serve(node, Protocol::V5, &options, async { Ok(program) });
     let left = async move {
         let mut socket = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
         socket.send(Message::binary(&b"\0unread"[..])).await.unwrap();
@@ -235,20 +235,20 @@ async fn a_client_that_leaves_while_its_input_waits_ends_its_session() {
 #[tokio::test]
 async fn a_spdy_client_that_only_speaks_is_served_until_it_leaves_though_its_input_waits() {
     use crate::spdy::{self as frames, Deflater};
-    let ((program, _unread), (mut client, node)) = (deaf(), tokio::io::duplex(1 << 16));
-    let asked = asked("stdin=1");
-    let served = spdy::serve(node, &asked, async { Ok(program) });
+    let ((program, _unread), (mut client, node)) = (unresponsive(), tokio::io::duplex(1 << 16));
+    let options = options("stdin=1");
+    let served = spdy::serve(node, &options, async { Ok(program) });
     let left = async move {
         let mut deflater = Deflater::new();
         let mut sent = tests::open(&mut deflater, 1, &[("streamtype", "error")]);
         sent.extend(tests::open(&mut deflater, 3, &[("streamtype", "stdin")]));
         sent.extend(frames::data(3, b"unread", false));
         client.write_all(&sent).await.unwrap();
-        let mut heard = Vec::new();
-        while !heard.ends_with(&frames::pong(u32::MAX)) {
-            heard.push(client.read_u8().await.unwrap());
+        let mut received = Vec::new();
+        while !received.ends_with(&frames::pong(u32::MAX)) {
+            received.push(client.read_u8().await.unwrap());
         }
-        assert!(!heard.windows(8).any(|head| head == [0; 8]), "no stream has the number 0");
+        assert!(!received.windows(8).any(|head| head == [0; 8]), "no stream has the number 0");
     };
     let both = tokio::time::timeout(Duration::from_secs(60), futures::future::join(served, left));
     let (served, ()) = both.await.expect("the session ends");
@@ -265,8 +265,8 @@ fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
 }
 
 #[test]
-fn what_is_asked_for_is_read_as_upstream_reads_it() {
-    let all = asked("command=sh&command=-c&command=a%26b+c&stdin=1&stdout=1&stderr=1&tty=t");
+fn options_are_parsed_as_upstream_parses_them() {
+    let all = options("command=sh&command=-c&command=a%26b+c&stdin=1&stdout=1&stderr=1&tty=t");
     assert_eq!(all.command, ["sh", "-c", "a&b c"]);
     assert_eq!(
         (all.stdin, all.stdout, all.stderr, all.tty),

@@ -18,7 +18,7 @@ const MESSAGE_BYTES_MAX: usize = 32 << 20;
 pub(super) async fn serve<T>(
     connection: T,
     protocol: Protocol,
-    asked: &StreamOptions,
+    options: &StreamOptions,
     program: impl Future<Output = Result<Program, String>>,
 ) -> Result<(), Error>
 where
@@ -30,11 +30,11 @@ where
     let socket = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
     let (outgoing, incoming) = socket.split();
     let incoming = incoming.map(|message| Ok(protocol.read(message?)?));
-    let messages = |told: ServerMessage| {
+    let messages = |server_message: ServerMessage| {
         // Clients treat any other close code as a failure.
-        let goodbye = || Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }));
-        let last = matches!(told, ServerMessage::Outcome(_)).then(goodbye);
-        stream::iter(protocol.message(&told).into_iter().chain(last).map(Ok))
+        let close_frame = || Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }));
+        let last = matches!(server_message, ServerMessage::Outcome(_)).then(close_frame);
+        stream::iter(protocol.message(&server_message).into_iter().chain(last).map(Ok))
     };
-    session::run(asked, program, incoming, outgoing.sink_map_err(Error::from).with_flat_map(messages)).await
+    session::run(options, program, incoming, outgoing.sink_map_err(Error::from).with_flat_map(messages)).await
 }

@@ -105,9 +105,9 @@ impl Protocol {
     }
 
     /// Encodes a message to the client; `None` if this protocol sends nothing for it.
-    pub(super) fn message(self, told: &ServerMessage) -> Option<Message> {
+    pub(super) fn message(self, message: &ServerMessage) -> Option<Message> {
         let with_status = !matches!(self, Self::V1 | Self::V1Base64);
-        Some(match told {
+        Some(match message {
             ServerMessage::Output(Stream::Stdout, bytes) => self.on(STDOUT, bytes),
             ServerMessage::Output(Stream::Stderr, bytes) => self.on(STDERR, bytes),
             // RFC 6455, 5.5.3.

@@ -10,7 +10,7 @@ use futures::stream::{Stream, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{IDLE_TIMEOUT, QUEUE, SessionError, Target, carry, session};
+use super::{IDLE_TIMEOUT, QUEUE, SessionError, Target, relay, session};
 
 /// Serves until the client disconnects or all of its connections have ended.
 pub(super) async fn run(
@@ -61,8 +61,8 @@ async fn connect(
     for own in [channel, channel + 1] {
         out.send(message(own, &port.to_le_bytes())).await.ok();
     }
-    let carried = carry(&target, port, up, &out, |bytes| message(channel, bytes)).await;
-    if let Err(why) = carried {
+    let relayed = relay(&target, port, up, &out, |bytes| message(channel, bytes)).await;
+    if let Err(why) = relayed {
         out.send(message(channel + 1, why.as_bytes())).await.ok();
     }
 }

@@ -50,20 +50,21 @@ impl PortForwarder {
     }
 
     async fn exchange(&self, request: Request<impl RequestBody>) -> io::Result<Response<Body>> {
-        let asked = self.asked(request.uri()).ok_or_else(|| {
+        let target = self.target_of(request.uri()).ok_or_else(|| {
             io::Error::other(format!("{} does not name a port of a pod on this node", request.uri().path()))
         })?;
-        let told =
-            |error: io::Error| io::Error::new(error.kind(), format!("connect to {}: {error}", asked.at));
-        let stream = self.pods.connect(asked.at).await.map_err(told)?;
-        if !asked.is_tls {
-            return self.over(stream, asked.path, request).await;
+        let with_address =
+            |error: io::Error| io::Error::new(error.kind(), format!("connect to {}: {error}", target.at));
+        let stream = self.pods.connect(target.at).await.map_err(with_address)?;
+        if !target.is_tls {
+            return self.over(stream, target.path, request).await;
         }
-        let secured = insecure_tls::connect(&asked.at.ip().to_string(), stream).await.map_err(told)?;
-        self.over(secured, asked.path, request).await
+        let secured =
+            insecure_tls::connect(&target.at.ip().to_string(), stream).await.map_err(with_address)?;
+        self.over(secured, target.path, request).await
     }
 
-    fn asked(&self, uri: &Uri) -> Option<ProxyTarget> {
+    fn target_of(&self, uri: &Uri) -> Option<ProxyTarget> {
         let mut parts = uri.path_and_query()?.as_str().strip_prefix(PREFIX)?.splitn(4, '/');
         let is_tls = match parts.next()? {
             "http" => false,
@@ -87,7 +88,7 @@ impl PortForwarder {
     {
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        if !self.requests.keep(connection.with_upgrades()) {
+        if !self.requests.drive(connection.with_upgrades()) {
             return Err(io::Error::other("too many proxy connections to pods on this node"));
         }
         let (mut shell, request) = for_pod(request, path);
@@ -141,7 +142,7 @@ mod tests {
             outbound: None,
         };
         let forwarding = PortForwarder::new(pods, CancellationToken::new());
-        let asked = |path: &str| forwarding.asked(&path.parse().unwrap());
+        let target = |path: &str| forwarding.target_of(&path.parse().unwrap());
         let found = |is_tls, at: &str, path: &str| {
             Some(ProxyTarget { is_tls, at: at.parse().unwrap(), path: path.parse().unwrap() })
         };
@@ -153,7 +154,7 @@ mod tests {
             ("/podProxy/http/127.42.0.5/80", None),
             ("/podProxy/ftp/127.42.0.5/80/", None),
         ] {
-            assert_eq!(asked(path), expected, "{path}");
+            assert_eq!(target(path), expected, "{path}");
         }
     }
 }

@@ -13,7 +13,7 @@ use futures::stream::{Stream, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::{CONNECTIONS_MAX, IDLE_TIMEOUT, QUEUE, SessionError, Target, carry};
+use super::{CONNECTIONS_MAX, IDLE_TIMEOUT, QUEUE, SessionError, Target, relay};
 use crate::spdy::{self, Decoder, Deflater, Frame, Headers};
 
 /// Serves until the client disconnects.
@@ -126,7 +126,7 @@ impl Session {
                 }
                 self.halves.retain(|_, half| half.stream() != stream);
             }
-            Frame::Ping { number } => self.say(spdy::pong(number)).await,
+            Frame::Ping { number } => self.send_frame(spdy::pong(number)).await,
             Frame::GoAway => {}
         }
     }
@@ -147,7 +147,7 @@ impl Session {
         let is_data = match headers.get("streamtype") {
             Some("data") => true,
             Some("error") => false,
-            _ => return self.say(spdy::refuse(stream)).await,
+            _ => return self.send_frame(spdy::refuse(stream)).await,
         };
         let port = headers.get("port").and_then(|port| port.parse().ok()).filter(|port| *port > 0);
         // Clients that send no request ID open the error stream first, and the data stream right after it.
@@ -157,10 +157,10 @@ impl Session {
         let has_room = self.halves.contains_key(&request)
             || self.streams.len() < CONNECTIONS_MAX * 2 && self.halves.len() < CONNECTIONS_MAX;
         let (true, true, Some(port)) = (is_new, has_room, port) else {
-            return self.say(spdy::refuse(stream)).await;
+            return self.send_frame(spdy::refuse(stream)).await;
         };
         let accepted = spdy::accept(stream, &mut self.deflater);
-        self.say(accepted).await;
+        self.send_frame(accepted).await;
         let half = if is_data {
             let (up, rest) = mpsc::channel(QUEUE);
             self.streams.insert(stream, Open::Data { up: Some(up), connection: None });
@@ -198,7 +198,7 @@ impl Session {
         }
     }
 
-    async fn say(&self, frame: Bytes) {
+    async fn send_frame(&self, frame: Bytes) {
         // Closed when the writer has failed, which ends the session.
         self.out.send(frame).await.ok();
     }
@@ -220,8 +220,8 @@ async fn connect(
     up: mpsc::Receiver<Bytes>,
     out: mpsc::Sender<Bytes>,
 ) {
-    let carried = carry(&target, port, up, &out, |bytes| spdy::data(data, bytes, false)).await;
-    let frames = match carried {
+    let relayed = relay(&target, port, up, &out, |bytes| spdy::data(data, bytes, false)).await;
+    let frames = match relayed {
         Ok(()) => [spdy::data(data, b"", true), spdy::data(error, b"", true)],
         Err(why) => [spdy::data(error, why.as_bytes(), true), spdy::cancel(data)],
     };

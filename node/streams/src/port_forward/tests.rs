@@ -27,12 +27,12 @@ async fn pod() -> (Arc<Target>, u16) {
             });
         }
     });
-    let doors =
+    let dialer =
         PodDialer { range: "127.0.0.0/8".parse().unwrap(), local: LocalPods::default(), outbound: None };
-    doors.local.share_host(address);
-    doors.local.lease(address, "mine".into());
-    let lease = doors.local.lease_of(address, "mine").unwrap();
-    (Arc::new(Target { pod: "ns/p".into(), address, lease, doors }), port)
+    dialer.local.share_host(address);
+    dialer.local.lease(address, "mine".into());
+    let lease = dialer.local.lease_of(address, "mine").unwrap();
+    (Arc::new(Target { pod: "ns/p".into(), address, lease, dialer }), port)
 }
 
 /// A port that nothing listens on.
@@ -122,16 +122,16 @@ async fn a_connection_is_made_though_as_many_wait_as_may() {
 }
 
 #[tokio::test]
-async fn a_port_where_nobody_listens_is_told_on_the_error_stream() {
+async fn a_closed_port_is_reported_on_the_error_stream() {
     let (target, port) = pod().await;
     let closed = closed_port().await;
     let mut socket = web_socket(Protocol::SpdyInWebSocket, target).await;
     let mut deflater = Deflater::new();
     let bytes = opened(closed, &mut deflater, 1, 3);
     socket.send(Message::binary(bytes)).await.unwrap();
-    let told = data_frames(&mut socket, 1).await;
+    let frames = data_frames(&mut socket, 1).await;
     let expected = format!("error forwarding port {closed} to pod ns/p: Connection refused");
-    assert!(text_of(&told, 1).starts_with(&expected), "{told:?}");
+    assert!(text_of(&frames, 1).starts_with(&expected), "{frames:?}");
     // The session is still usable.
     let mut bytes = opened(port, &mut deflater, 5, 7);
     bytes.extend(spdy::data(7, b"still here", true));
@@ -146,9 +146,9 @@ async fn spdy_needs_no_web_socket_and_pings_are_answered() {
     let served = tokio::spawn(serve(Protocol::Spdy, target, node));
     let ping = spdy::pong(5);
     client.write_all(&ping).await.unwrap();
-    let mut answer = vec![0; ping.len()];
-    client.read_exact(&mut answer).await.unwrap();
-    assert_eq!(answer, ping);
+    let mut reply = vec![0; ping.len()];
+    client.read_exact(&mut reply).await.unwrap();
+    assert_eq!(reply, ping);
     drop(client);
     served.await.expect("the session ends with its client");
 }
@@ -159,16 +159,16 @@ async fn channels_carry_one_connection_for_each_port() {
     let closed = closed_port().await;
     let mut socket = web_socket(Protocol::Channels(vec![port, closed]), target).await;
     socket.send(Message::binary(b"\0hello".to_vec())).await.unwrap();
-    let mut said: Vec<Vec<u8>> = vec![Vec::new(); 4];
-    while said[0].len() < 2 + 5 || said[3].len() <= 2 {
+    let mut received: Vec<Vec<u8>> = vec![Vec::new(); 4];
+    while received[0].len() < 2 + 5 || received[3].len() <= 2 {
         let message = tokio::time::timeout(Duration::from_secs(20), socket.next()).await.expect("in time");
         let message = message.expect("the session goes on").unwrap().into_data();
-        said[usize::from(message[0])].extend_from_slice(&message[1..]);
+        received[usize::from(message[0])].extend_from_slice(&message[1..]);
     }
-    assert_eq!(said[0], [&port.to_le_bytes()[..], b"HELLO"].concat());
-    assert_eq!(said[1], port.to_le_bytes());
-    assert_eq!(said[2], closed.to_le_bytes());
-    assert!(String::from_utf8_lossy(&said[3][2..]).starts_with("error forwarding port"), "{said:?}");
+    assert_eq!(received[0], [&port.to_le_bytes()[..], b"HELLO"].concat());
+    assert_eq!(received[1], port.to_le_bytes());
+    assert_eq!(received[2], closed.to_le_bytes());
+    assert!(String::from_utf8_lossy(&received[3][2..]).starts_with("error forwarding port"), "{received:?}");
 }
 
 #[tokio::test]
@@ -177,7 +177,7 @@ async fn a_session_ends_with_its_pod_and_never_reaches_the_next_at_that_address(
     let (_client, node) = tokio::io::duplex(1 << 16);
     let mut served = Box::pin(serve(Protocol::Spdy, target.clone(), node));
     assert!(futures::FutureExt::now_or_never(&mut served).is_none());
-    let (local, address) = (&target.doors.local, target.address);
+    let (local, address) = (&target.dialer.local, target.address);
     local.release(address);
     local.lease(address, "theirs".into());
     local.share_host(address);
@@ -185,26 +185,26 @@ async fn a_session_ends_with_its_pod_and_never_reaches_the_next_at_that_address(
     assert!(local.lease_of(address, "mine").is_none(), "no new one begins");
     // A connection that was already being opened.
     let ((_, up), (down, _frames)) = (mpsc::channel(1), mpsc::channel(1));
-    let refused = carry(&target, port, up, &down, Bytes::copy_from_slice).await.unwrap_err();
+    let refused = relay(&target, port, up, &down, Bytes::copy_from_slice).await.unwrap_err();
     assert!(refused.ends_with("the pod no longer exists"), "{refused}");
 }
 
 #[tokio::test]
 async fn the_machines_localhost_is_not_that_of_a_pod() {
     let (target, port) = pod().await;
-    let refused = target.doors.connect_within(SocketAddr::from(([127, 42, 0, 7], port))).await;
+    let refused = target.dialer.connect_within(SocketAddr::from(([127, 42, 0, 7], port))).await;
     assert_eq!(refused.err().unwrap().kind(), io::ErrorKind::ConnectionRefused);
 }
 
 #[test]
-fn a_client_that_offers_no_protocol_is_told_none() {
+fn no_protocol_is_returned_if_the_client_offers_none() {
     let mut headers = HeaderMap::new();
-    let told = |headers: &HeaderMap| {
+    let names_protocol = |headers: &HeaderMap| {
         to_web_socket(headers, CHANNELS).headers().contains_key(header::SEC_WEBSOCKET_PROTOCOL)
     };
-    assert!(!told(&headers));
+    assert!(!names_protocol(&headers));
     headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(CHANNELS));
-    assert!(told(&headers));
+    assert!(names_protocol(&headers));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
         ("websocket", "v4.channel.k8s.io", "ports=0", "\"0\" is not a valid port"),
         ("websocket", "v4.channel.k8s.io", "ports=http", "\"http\" is not a valid port"),
     ] {
-        let told = spoken(upgrade, protocols, query).expect_err(protocols);
-        assert!(told.contains(why), "{told}");
+        let error = spoken(upgrade, protocols, query).expect_err(protocols);
+        assert!(error.contains(why), "{error}");
     }
 }
