@@ -11,58 +11,61 @@ use crate::ownership;
 
 const DATA: &str = "..data";
 
-/// The path of the current files in `folder`. It does not exist before the first write.
-pub(crate) fn current(folder: &Path) -> PathBuf {
-    folder.join(DATA)
+/// The path of the current files in `directory`. It does not exist before the first write.
+pub(crate) fn current(directory: &Path) -> PathBuf {
+    directory.join(DATA)
 }
 
-/// Replaces the contents of `folder` with these files, which `group` may read regardless of their modes. Does nothing
-/// if they are unchanged.
-pub(crate) fn replace(folder: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
-    make_folders(folder, Path::new(""))?;
-    if shows(&current(folder), files) {
+/// Replaces the contents of `directory` with these files, which `group` may read regardless of their modes. Does
+/// nothing if they are unchanged.
+pub(crate) fn replace(directory: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
+    create_directories(directory, Path::new(""))?;
+    if shows(&current(directory), files) {
         // The previous attempt may have failed before creating the links.
-        return link_names(folder, files);
+        return link_names(directory, files);
     }
-    let before = fs::read_link(folder.join(DATA)).ok();
+    let before = fs::read_link(directory.join(DATA)).ok();
     let name = format!("..{}", uuid::Uuid::new_v4().simple());
-    if let Err(error) = write(folder, &name, files, group) {
+    if let Err(error) = write(directory, &name, files, group) {
         // On a full disk, every attempt would leave a directory behind. The first error is the more useful one.
-        let _ = fs::remove_dir_all(folder.join(&name));
+        let _ = fs::remove_dir_all(directory.join(&name));
         return Err(error);
     }
-    unlink_others(folder, files)?;
-    link_names(folder, files)?;
+    unlink_others(directory, files)?;
+    link_names(directory, files)?;
     if let Some(before) = before {
-        fs::remove_dir_all(folder.join(before))?;
+        fs::remove_dir_all(directory.join(before))?;
     }
     Ok(())
 }
 
-/// Writes the files into the subdirectory `name` of `folder`, and makes it current.
-fn write(folder: &Path, name: &str, files: &Files, group: Option<u32>) -> io::Result<()> {
+/// Writes the files into the subdirectory `name` of `directory`, and makes it current.
+fn write(directory: &Path, name: &str, files: &Files, group: Option<u32>) -> io::Result<()> {
     for (path, file) in files {
         let path = Path::new(name).join(path);
-        make_folders(folder, path.parent().unwrap_or(Path::new("")))?;
-        let path = folder.join(path);
+        create_directories(directory, path.parent().unwrap_or(Path::new("")))?;
+        let path = directory.join(path);
         let mut target = File::options().write(true).create_new(true).mode(file.mode).open(&path)?;
         target.write_all(&file.content)?;
         // Override the umask.
         target.set_permissions(fs::Permissions::from_mode(file.mode))?;
         ownership::let_read(&path, file.mode, group)?;
     }
-    make_folders(folder, Path::new(name))?;
-    let fresh = folder.join("..data_tmp");
+    create_directories(directory, Path::new(name))?;
+    let fresh = directory.join("..data_tmp");
     remove_if_there(&fresh)?;
     symlink(name, &fresh)?;
-    fs::rename(&fresh, folder.join(DATA))
+    fs::rename(&fresh, directory.join(DATA))
 }
 
-/// Creates `folder` and the path `way` in it where missing, accessible to every user in a container.
-fn make_folders(folder: &Path, way: &Path) -> io::Result<()> {
-    let missing: Vec<_> =
-        way.ancestors().map(|way| folder.join(way)).take_while(|path| !path.exists()).collect();
-    fs::create_dir_all(folder.join(way))?;
+/// Creates `directory` and the path `relative` in it where missing, accessible to every user in a container.
+fn create_directories(directory: &Path, relative: &Path) -> io::Result<()> {
+    let missing: Vec<_> = relative
+        .ancestors()
+        .map(|relative| directory.join(relative))
+        .take_while(|path| !path.exists())
+        .collect();
+    fs::create_dir_all(directory.join(relative))?;
     missing.iter().try_for_each(|path| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
 }
 
@@ -73,9 +76,9 @@ fn shows(data: &Path, files: &Files) -> bool {
     files.iter().all(same) && count(data).is_ok_and(|count| count == files.len())
 }
 
-fn count(folder: &Path) -> io::Result<usize> {
+fn count(directory: &Path) -> io::Result<usize> {
     let mut count = 0;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         count += if entry.file_type()?.is_dir() { self::count(&entry.path())? } else { 1 };
     }
@@ -87,8 +90,8 @@ fn first(path: &str) -> &str {
 }
 
 /// Removes the links of deleted files.
-fn unlink_others(folder: &Path, files: &Files) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn unlink_others(directory: &Path, files: &Files) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_gone = !name.starts_with("..") && !files.keys().any(|path| first(path) == name);
@@ -101,9 +104,9 @@ fn unlink_others(folder: &Path, files: &Files) -> io::Result<()> {
 }
 
 /// Creates the missing top-level links that containers use.
-fn link_names(folder: &Path, files: &Files) -> io::Result<()> {
+fn link_names(directory: &Path, files: &Files) -> io::Result<()> {
     for name in files.keys().map(|path| first(path)) {
-        match symlink(Path::new(DATA).join(name), folder.join(name)) {
+        match symlink(Path::new(DATA).join(name), directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             other => other?,
         }

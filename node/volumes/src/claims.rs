@@ -43,7 +43,7 @@ impl Claims {
 
     /// Returns the claim's directory, ready to be mounted by a pod whose `fsGroup` is `group`. `Ok(Err(…))` if the
     /// volume was found but must not be mounted.
-    pub(crate) async fn folder(
+    pub(crate) async fn directory(
         &self,
         wanted: &ClaimRef,
         group: Option<u32>,
@@ -75,12 +75,12 @@ impl Claims {
             return Ok(Err(refusal));
         }
         self.check_not_lost(&volume).await?;
-        let folder = self.place(&volume)?;
+        let directory = self.place(&volume)?;
         // As upstream, `fsGroup` applies neither to read-only claims nor to `hostPath` volumes.
         if !read_only && volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_none()) {
-            crate::ownership::give(&folder, group).map_err(|error| error.to_string())?;
+            crate::ownership::give(&directory, group).map_err(|error| error.to_string())?;
         }
-        Ok(Ok(folder))
+        Ok(Ok(directory))
     }
 
     /// Rejects a volume whose directory is missing after the node has rejoined: an empty one would hide the data loss.
@@ -139,12 +139,12 @@ impl Claims {
 }
 
 /// Creates a world-writable directory, unless it exists.
-fn make_open(folder: &Path) -> io::Result<()> {
-    if folder.exists() {
+fn make_open(directory: &Path) -> io::Result<()> {
+    if directory.exists() {
         return Ok(());
     }
-    isopod_node_pod::dirs::create_durably(folder)?;
-    std::fs::set_permissions(folder, std::fs::Permissions::from_mode(empty_dir::OPEN))
+    isopod_node_pod::dirs::create_durably(directory)?;
+    std::fs::set_permissions(directory, std::fs::Permissions::from_mode(empty_dir::OPEN))
 }
 
 /// False if the volume is restricted to other hosts.
@@ -199,16 +199,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_nodes_own_folders_are_made() {
-        let (folder, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-        let claims = claims(folder.path());
-        let own = folder.path().join("pvc-1");
+    async fn only_the_nodes_own_directories_are_created() {
+        let (directory, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let claims = claims(directory.path());
+        let own = directory.path().join("pvc-1");
         let made = claims.place(&volume(json!({"local": {"path": own}}), "n1")).unwrap();
         assert!(made == own && own.is_dir());
         for (source, host, why) in [
             (json!({"local": {"path": own}}), "n2", "does not match this node"),
             (json!({"local": {"path": other.path().join("x")}}), "n1", "does not exist"),
-            (json!({"local": {"path": folder.path().join("pvc-2")}}), "n1", "does not exist"),
+            (json!({"local": {"path": directory.path().join("pvc-2")}}), "n1", "does not exist"),
             (json!({"nfs": {"server": "a", "path": "/"}}), "n1", "neither local nor hostPath"),
             (
                 json!({"hostPath": {"path": other.path().join("x"), "type": "Directory"}}),
@@ -224,8 +224,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_what_was_made_for_a_volume_is_removed() {
-        let folder = TempDir::new().unwrap();
-        let claims = claims(&folder.path().join("claims"));
+        let directory = TempDir::new().unwrap();
+        let claims = claims(&directory.path().join("claims"));
         std::fs::create_dir_all(claims.root().join("pvc-1/deep")).unwrap();
         for name in ["..", ".", "", "a/b", "/etc"] {
             assert!(claims.remove(name).is_err(), "{name}");

@@ -24,21 +24,21 @@ const FILES_MIN: u64 = 1024;
 /// Creates the directory if it is missing, always writable by `group`. A memory-backed volume is also limited to the
 /// pod's `memory_limit`.
 pub(crate) fn make(
-    folder: &Path,
+    directory: &Path,
     source: &EmptyDirVolumeSource,
     group: Option<u32>,
     memory_limit: Option<u64>,
 ) -> io::Result<()> {
     let size = limit(source).into_iter().chain(memory_limit).min();
-    let is_new = !folder.exists();
-    fs::create_dir_all(folder)?;
-    let is_mounted = is_in_memory(source) && !is_mount(folder)? && mount_memory(folder, size)?;
+    let is_new = !directory.exists();
+    fs::create_dir_all(directory)?;
+    let is_mounted = is_in_memory(source) && !is_mount(directory)? && mount_memory(directory, size)?;
     if is_mounted {
-        fs::write(mark(folder), "")?;
+        fs::write(mark(directory), "")?;
     }
     if is_new || is_mounted {
-        fs::set_permissions(folder, fs::Permissions::from_mode(OPEN))?;
-        ownership::give(folder, group)?;
+        fs::set_permissions(directory, fs::Permissions::from_mode(OPEN))?;
+        ownership::give(directory, group)?;
     }
     Ok(())
 }
@@ -49,25 +49,25 @@ fn is_in_memory(source: &EmptyDirVolumeSource) -> bool {
 
 /// The path of a marker file next to the directory, which records that it was a tmpfs. Volume names cannot contain
 /// dots.
-fn mark(folder: &Path) -> PathBuf {
-    folder.with_extension("memory")
+fn mark(directory: &Path) -> PathBuf {
+    directory.with_extension("memory")
 }
 
 /// Whether a memory-backed volume has been unmounted, leaving only its mount point.
-pub(crate) fn is_lost(folder: &Path, source: &EmptyDirVolumeSource) -> bool {
-    is_in_memory(source) && mark(folder).exists() && is_mount(folder).is_ok_and(|is_mount| !is_mount)
+pub(crate) fn is_lost(directory: &Path, source: &EmptyDirVolumeSource) -> bool {
+    is_in_memory(source) && mark(directory).exists() && is_mount(directory).is_ok_and(|is_mount| !is_mount)
 }
 
 /// Mounts a tmpfs. Returns false if this process may not mount, in which case the volume is stored on disk.
-fn mount_memory(folder: &Path, limit: Option<u64>) -> io::Result<bool> {
+fn mount_memory(directory: &Path, limit: Option<u64>) -> io::Result<bool> {
     let size = limit.map_or_else(CString::default, |bytes| {
         let files = (bytes / BYTES_OF_A_FILE).max(FILES_MIN);
         CString::new(format!("size={bytes},nr_inodes={files}")).expect("a number has no zero byte")
     });
-    match mount("tmpfs", folder, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, size.as_c_str()) {
+    match mount("tmpfs", directory, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, size.as_c_str()) {
         Ok(()) => Ok(true),
         Err(rustix::io::Errno::PERM) => {
-            tracing::warn!(folder = %folder.display(), "emptyDir with medium Memory is stored on disk: mounting tmpfs needs root");
+            tracing::warn!(folder = %directory.display(), "emptyDir with medium Memory is stored on disk: mounting tmpfs needs root");
             Ok(false)
         }
         Err(error) => Err(error.into()),
@@ -75,17 +75,17 @@ fn mount_memory(folder: &Path, limit: Option<u64>) -> io::Result<bool> {
 }
 
 /// Whether a different file system is mounted on the directory.
-pub(crate) fn is_mount(folder: &Path) -> io::Result<bool> {
-    let above = folder.parent().unwrap_or(folder);
-    Ok(fs::metadata(folder)?.dev() != fs::metadata(above)?.dev())
+pub(crate) fn is_mount(directory: &Path) -> io::Result<bool> {
+    let above = directory.parent().unwrap_or(directory);
+    Ok(fs::metadata(directory)?.dev() != fs::metadata(above)?.dev())
 }
 
 /// The bytes used by the memory-backed volumes in the pod directory `pod`.
 pub(crate) fn bytes_in_memory(pod: &Path) -> u64 {
-    let folders = fs::read_dir(pod).into_iter().flatten().flatten().map(|volume| volume.path());
-    let marked = folders.filter(|folder| folder.is_dir() && mark(folder).exists());
-    let mounts = marked.filter(|folder| is_mount(folder).unwrap_or(false));
-    mounts.filter_map(|folder| Storage::read(&folder)).map(|storage| storage.used_bytes()).sum()
+    let directories = fs::read_dir(pod).into_iter().flatten().flatten().map(|volume| volume.path());
+    let marked = directories.filter(|directory| directory.is_dir() && mark(directory).exists());
+    let mounts = marked.filter(|directory| is_mount(directory).unwrap_or(false));
+    mounts.filter_map(|directory| Storage::read(&directory)).map(|storage| storage.used_bytes()).sum()
 }
 
 /// Deletes the pod directory `pod` with all its volumes.
@@ -116,17 +116,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_open_to_every_user_and_stays_as_it_is_made() {
-        let folders = TempDir::new().unwrap();
-        let folder = folders.path().join("pod/v");
+    fn a_directory_is_created_world_writable_and_keeps_later_modes() {
+        let parent = TempDir::new().unwrap();
+        let directory = parent.path().join("pod/v");
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
-        make(&folder, &EmptyDirVolumeSource::default(), None, None).unwrap();
-        assert_eq!(mode(&folder), 0o777);
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)).unwrap();
-        make(&folder, &EmptyDirVolumeSource::default(), None, None).unwrap();
-        assert_eq!(mode(&folder), 0o700, "a container's own choice");
-        remove_all(&folders.path().join("pod")).unwrap();
-        remove_all(&folders.path().join("pod")).unwrap();
-        assert!(!folder.exists());
+        make(&directory, &EmptyDirVolumeSource::default(), None, None).unwrap();
+        assert_eq!(mode(&directory), 0o777);
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o700)).unwrap();
+        make(&directory, &EmptyDirVolumeSource::default(), None, None).unwrap();
+        assert_eq!(mode(&directory), 0o700, "a container's own choice");
+        remove_all(&parent.path().join("pod")).unwrap();
+        remove_all(&parent.path().join("pod")).unwrap();
+        assert!(!directory.exists());
     }
 }

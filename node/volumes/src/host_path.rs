@@ -54,8 +54,8 @@ mod tests {
 
     #[test]
     fn what_is_there_must_be_what_the_pod_says() {
-        let folder = TempDir::new().unwrap();
-        let at = |name: &str| folder.path().join(name).display().to_string();
+        let directory = TempDir::new().unwrap();
+        let at = |name: &str| directory.path().join(name).display().to_string();
         fs::write(at("file"), "").unwrap();
         let ready = |name: &str, kind: &str, takes| {
             let source = HostPathVolumeSource { path: at(name), type_: Some(kind.to_owned()) };

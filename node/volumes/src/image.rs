@@ -16,12 +16,12 @@ impl Volumes {
     /// Pulls the container's image volumes, which may take a long time. A volume that the pod already has is not pulled
     /// again.
     pub async fn pull(&self, pod: &Pod, container: &Container) -> Result<(), VolumeError> {
-        let folder = self.folder(pod.metadata.uid.as_deref().unwrap_or_default());
+        let directory = self.folder(pod.metadata.uid.as_deref().unwrap_or_default());
         let is_mounted =
             |name: &str| container.volume_mounts.iter().flatten().any(|mount| mount.name == *name);
         for volume in spec(pod).volumes.iter().flatten().filter(|volume| is_mounted(&volume.name)) {
             let Some(image) = &volume.image else { continue };
-            let link = folder.join(&volume.name);
+            let link = directory.join(&volume.name);
             if link.exists() {
                 continue;
             }
@@ -31,15 +31,16 @@ impl Volumes {
             let credentials = self.sources.credentials(pod).await;
             let tree = self.images.tree(reference, policy, credentials).await;
             let tree = tree.map_err(|error| failed(error.to_string()))?;
-            lead(&link, &tree).map_err(|error| failed(error.to_string()))?;
+            link_to(&link, &tree).map_err(|error| failed(error.to_string()))?;
         }
         Ok(())
     }
 
     /// The image directories that pods' volumes link to. Blocks on the disk.
     pub fn images_in_use(&self) -> HashSet<PathBuf> {
-        let inside =
-            |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        let inside = |directory: &Path| {
+            fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+        };
         inside(&self.root)
             .flat_map(|pod| inside(&pod))
             .filter_map(|volume| fs::read_link(volume).ok())
@@ -47,7 +48,7 @@ impl Volumes {
     }
 }
 
-fn lead(link: &Path, tree: &Path) -> io::Result<()> {
+fn link_to(link: &Path, tree: &Path) -> io::Result<()> {
     fs::create_dir_all(link.parent().unwrap_or(link))?;
     match fs::remove_file(link) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -61,6 +62,6 @@ fn lead(link: &Path, tree: &Path) -> io::Result<()> {
 }
 
 /// Resolves the link to the image's directory.
-pub(crate) fn folder(link: &Path) -> Result<PathBuf, String> {
+pub(crate) fn directory(link: &Path) -> Result<PathBuf, String> {
     fs::canonicalize(link).map_err(|error| format!("its image is not on this node: {error}"))
 }

@@ -212,22 +212,22 @@ impl Volumes {
             }
             // A claim that cannot be resolved stays mounted; it is only not measured.
             if let Some(claim) = volume_refs::wanted(pod, volume)
-                && let Ok(Ok(folder)) = self.claims.folder(&claim, None, MountSupport::Folders).await
+                && let Ok(Ok(directory)) = self.claims.directory(&claim, None, MountSupport::Folders).await
             {
-                self.mounted.is_of_claim(uid, &volume.name, &claim, folder);
+                self.mounted.is_of_claim(uid, &volume.name, &claim, directory);
             }
         }
     }
 
     /// Whether one of the pod's memory-backed volumes has lost its files, as happens on reboot.
     pub fn has_lost_files(&self, pod: &Pod) -> bool {
-        let folder = self.folder(pod.metadata.uid.as_deref().unwrap_or_default());
+        let directory = self.folder(pod.metadata.uid.as_deref().unwrap_or_default());
         let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         volumes.any(|volume| {
             volume
                 .empty_dir
                 .as_ref()
-                .is_some_and(|source| empty_dir::is_lost(&folder.join(&volume.name), source))
+                .is_some_and(|source| empty_dir::is_lost(&directory.join(&volume.name), source))
         })
     }
 
@@ -269,43 +269,45 @@ impl Volumes {
     ) -> Result<Mount, String> {
         let uid = inputs.pod.metadata.uid.as_deref().unwrap_or_default();
         let group = ownership::group(inputs.pod);
-        let folder = self.folder(uid).join(&volume.name);
+        let directory = self.folder(uid).join(&volume.name);
         let part = sub_path(mount, variables)?;
-        let (folder, writable) = if let Some(source) = &volume.empty_dir {
+        let (directory, writable) = if let Some(source) = &volume.empty_dir {
             let memory = inputs.pod.spec.as_ref().and_then(memory_limit);
-            empty_dir::make(&folder, source, group, memory).map_err(|error| error.to_string())?;
-            (folder, true)
+            empty_dir::make(&directory, source, group, memory).map_err(|error| error.to_string())?;
+            (directory, true)
         } else if let Some(host_path) = &volume.host_path {
             (host_path::ready(host_path, takes)?, true)
         } else if let Some(claim) = volume_refs::wanted(inputs.pod, volume) {
             // A claim that was resolved before stays available to the pod, like a real mount, even while the API is
             // unreachable.
-            let had = || self.mounted.folder_of_claim(uid, &volume.name).filter(|folder| folder.is_dir());
-            let found = self.claims.folder(&claim, group, takes).await;
-            let folder = found.unwrap_or_else(|error| had().ok_or(error))?;
-            self.mounted.is_of_claim(uid, &volume.name, &claim, folder.clone());
-            (folder, !claim.read_only)
+            let had =
+                || self.mounted.claim_directory(uid, &volume.name).filter(|directory| directory.is_dir());
+            let found = self.claims.directory(&claim, group, takes).await;
+            let directory = found.unwrap_or_else(|error| had().ok_or(error))?;
+            self.mounted.is_of_claim(uid, &volume.name, &claim, directory.clone());
+            (directory, !claim.read_only)
         } else if volume.image.is_some() {
-            (image::folder(&folder)?, false)
+            (image::directory(&directory)?, false)
         } else {
-            let new =
-                |folder: &PathBuf| ProjectedVolume::new(folder.clone(), volume, inputs.pod, inputs.address);
-            let made = self.table.enter(uid, new(&folder));
+            let new = |directory: &PathBuf| {
+                ProjectedVolume::new(directory.clone(), volume, inputs.pod, inputs.address)
+            };
+            let made = self.table.enter(uid, new(&directory));
             if takes == MountSupport::Folders && part.is_none() && is_automatic(volume) {
                 made.ready();
-                return Ok(self.filled_late(folder, made, mount));
+                return Ok(self.filled_late(directory, made, mount));
             }
             // A subpath uses a copy that is never refreshed, since a refresh would delete the files that the container
             // holds.
-            let copy = part.as_ref().map(|_| self.copy_folder(uid, inputs.container, mount));
+            let copy = part.as_ref().map(|_| self.copy_directory(uid, inputs.container, mount));
             let fresh = match &copy {
                 Some(copy) => new(copy).make(&self.sources, &self.host).await,
                 None => made.make(&self.sources, &self.host).await,
             };
             match fresh {
                 // Keep the previous files. The refresher retries and reports the error.
-                Err(_) if atomic_writer::current(copy.as_ref().unwrap_or(&folder)).exists() => {
-                    self.table.take_up(uid, new(&folder));
+                Err(_) if atomic_writer::current(copy.as_ref().unwrap_or(&directory)).exists() => {
+                    self.table.take_up(uid, new(&directory));
                 }
                 other => other?,
             }
@@ -315,32 +317,32 @@ impl Volumes {
             {
                 return Ok(above);
             }
-            (copy.unwrap_or(folder), false)
+            (copy.unwrap_or(directory), false)
         };
-        let missing = if writable { Missing::Made } else { Missing::Told };
-        let held = part.map(|path| hold_part(volume, &folder, &path, missing, takes)).transpose()?;
+        let missing = if writable { Missing::Create } else { Missing::Fail };
+        let held = part.map(|path| hold_part(volume, &directory, &path, missing, takes)).transpose()?;
         let access = match writable && mount.read_only != Some(true) {
             true => Access::ReadWrite,
             false => Access::ReadOnly,
         };
-        let host_path = held.as_ref().map_or(folder, PinnedPath::path);
-        let way = match (access, takes) {
+        let host_path = held.as_ref().map_or(directory, PinnedPath::path);
+        let pinned = match (access, takes) {
             // Not for Docker: the daemon needs real paths, and creates its own mounts.
-            (Access::ReadOnly, MountSupport::Folders) => self.read_only.way_to(&host_path),
+            (Access::ReadOnly, MountSupport::Folders) => self.read_only.path_to(&host_path),
             _ => None,
         };
-        let (host_path, held) = way.map_or((host_path, held), |(path, way)| (path, Some(way)));
+        let (host_path, held) = pinned.map_or((host_path, held), |(path, pinned)| (path, Some(pinned)));
         Ok(Mount { host_path, guest_path: mount_points::guest_path(mount), access, held, filling: None })
     }
 
     /// The directory of a volume's private copy for one mount of one container.
-    fn copy_folder(&self, uid: &str, container: &Container, mount: &VolumeMount) -> PathBuf {
+    fn copy_directory(&self, uid: &str, container: &Container, mount: &VolumeMount) -> PathBuf {
         let place = container.volume_mounts.iter().flatten().take_while(|other| *other != mount).count();
         self.folder(uid).join(COPIES).join(format!("{}.{place}", container.name))
     }
 
     /// A mount whose volume is filled lazily, when a guest first lists its preopened directories.
-    fn filled_late(&self, folder: PathBuf, made: Arc<ProjectedVolume>, mount: &VolumeMount) -> Mount {
+    fn filled_late(&self, directory: PathBuf, made: Arc<ProjectedVolume>, mount: &VolumeMount) -> Mount {
         let (sources, host, table) = (self.sources.clone(), self.host.clone(), self.table.clone());
         let cache = self.cache.clone();
         let filling = LazyFill::new(move || {
@@ -358,26 +360,26 @@ impl Volumes {
                 Ok(())
             })
         });
-        let way = self.read_only.way_inside(&folder);
-        let (host_path, held) = way.map_or((folder, None), |(path, way)| (path, Some(way)));
+        let pinned = self.read_only.path_inside(&directory);
+        let (host_path, held) = pinned.map_or((directory, None), |(path, pinned)| (path, Some(pinned)));
         let guest_path = mount_points::guest_path(mount);
         Mount { host_path, guest_path, access: Access::ReadOnly, held, filling: Some(filling) }
     }
 }
 
-/// Opens a subpath of the volume in `folder`. As upstream, a path missing from a projected volume becomes an empty
+/// Opens a subpath of the volume in `directory`. As upstream, a path missing from a projected volume becomes an empty
 /// directory.
 fn hold_part(
     volume: &Volume,
-    folder: &Path,
+    directory: &Path,
     part: &str,
     missing: Missing,
     takes: MountSupport,
 ) -> Result<PinnedPath, String> {
-    match sub_path::part(folder, part, missing, takes) {
+    match sub_path::part(directory, part, missing, takes) {
         // Create it among the current files, so that it is removed with them and never hides a key added later.
         Err(_) if Plugin::of(volume).is_in_table() => {
-            sub_path::part(&atomic_writer::current(folder), part, Missing::Made, takes)
+            sub_path::part(&atomic_writer::current(directory), part, Missing::Create, takes)
         }
         other => other,
     }

@@ -32,10 +32,12 @@ pub(crate) fn guest_path(mount: &VolumeMount) -> String {
 pub(crate) fn make_nested(mounts: &[(Mount, Plugin)], takes: MountSupport) {
     for (inner, _) in mounts {
         let around = mounts.iter().filter_map(|(outer, plugin)| {
-            let way = Path::new(&inner.guest_path).strip_prefix(&outer.guest_path).ok()?.to_str()?;
-            (!way.is_empty()).then_some((outer, plugin, way))
+            let relative = Path::new(&inner.guest_path).strip_prefix(&outer.guest_path).ok()?.to_str()?;
+            (!relative.is_empty()).then_some((outer, plugin, relative))
         });
-        let Some((outer, plugin, way)) = around.min_by_key(|(.., way)| way.len()) else { continue };
+        let Some((outer, plugin, relative)) = around.min_by_key(|(.., relative)| relative.len()) else {
+            continue;
+        };
         let is_wanted = match takes {
             // So that a guest sees it when listing the parent.
             MountSupport::Folders => outer.access == Access::ReadWrite,
@@ -44,7 +46,8 @@ pub(crate) fn make_nested(mounts: &[(Mount, Plugin)], takes: MountSupport) {
         };
         // Not fatal: a guest works without it, and the daemon reports a missing mount point.
         if is_wanted
-            && let Err(error) = sub_path::part(&outer.host_path, way, Missing::Made, MountSupport::Files)
+            && let Err(error) =
+                sub_path::part(&outer.host_path, relative, Missing::Create, MountSupport::Files)
         {
             tracing::debug!(
                 path = inner.guest_path,

@@ -107,7 +107,7 @@ pub(crate) struct ClaimUsage {
 pub(crate) struct Mounted {
     pods: Arc<Mutex<HashMap<String, ByName>>>,
     /// Held while file systems are queried, so that an unresponsive one blocks only one thread.
-    asking: Arc<tokio::sync::Mutex<()>>,
+    statfs_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// A pod's volumes, by name.
@@ -124,7 +124,7 @@ type ClaimName = (String, String);
 
 struct Claim {
     name: ClaimName,
-    folder: PathBuf,
+    directory: PathBuf,
     read_only: bool,
 }
 
@@ -143,17 +143,17 @@ impl Mounted {
         self.change(uid, volume, |entry| entry.is_ready = true);
     }
 
-    /// Records that the volume belongs to a claim, and is stored in `folder`.
-    pub(crate) fn is_of_claim(&self, uid: &str, volume: &str, claim: &ClaimRef, folder: PathBuf) {
+    /// Records that the volume belongs to a claim, and is stored in `directory`.
+    pub(crate) fn is_of_claim(&self, uid: &str, volume: &str, claim: &ClaimRef, directory: PathBuf) {
         let name = (claim.namespace.clone(), claim.name.clone());
         self.change(uid, volume, |entry| {
-            entry.claim = Some(Claim { name, folder, read_only: claim.read_only })
+            entry.claim = Some(Claim { name, directory, read_only: claim.read_only })
         });
     }
 
     /// The directory that a claim's volume was last resolved to.
-    pub(crate) fn folder_of_claim(&self, uid: &str, volume: &str) -> Option<PathBuf> {
-        Some(self.lock().get(uid)?.get(volume)?.claim.as_ref()?.folder.clone())
+    pub(crate) fn claim_directory(&self, uid: &str, volume: &str) -> Option<PathBuf> {
+        Some(self.lock().get(uid)?.get(volume)?.claim.as_ref()?.directory.clone())
     }
 
     /// The directories of the claims that a pod can write to.
@@ -161,7 +161,7 @@ impl Mounted {
         let pods = self.lock();
         let claims =
             pods.get(uid).into_iter().flat_map(HashMap::values).filter_map(|entry| entry.claim.as_ref());
-        claims.filter(|claim| !claim.read_only).map(|claim| claim.folder.clone()).collect()
+        claims.filter(|claim| !claim.read_only).map(|claim| claim.directory.clone()).collect()
     }
 
     pub(crate) fn remove(&self, uid: &str) {
@@ -177,16 +177,16 @@ impl Mounted {
     /// The usage of each claim's volume. Empty if a file system does not respond.
     pub(crate) async fn claims(&self) -> Vec<ClaimUsage> {
         let used = async {
-            let turn = self.asking.clone().lock_owned().await;
-            let folders = self.folders();
-            let ask = move || {
-                let _turn = turn;
-                let used = folders.into_iter().filter_map(|((namespace, name), folder)| {
-                    Some(ClaimUsage { namespace, name, storage: Storage::read(&folder)? })
+            let guard = self.statfs_lock.clone().lock_owned().await;
+            let directories = self.directories();
+            let measure = move || {
+                let _guard = guard;
+                let used = directories.into_iter().filter_map(|((namespace, name), directory)| {
+                    Some(ClaimUsage { namespace, name, storage: Storage::read(&directory)? })
                 });
                 used.collect()
             };
-            tokio::task::spawn_blocking(ask).await.unwrap_or_default()
+            tokio::task::spawn_blocking(measure).await.unwrap_or_default()
         };
         tokio::time::timeout(STATFS_TIMEOUT, used).await.unwrap_or_else(|_| {
             tracing::warn!("volume file system is unresponsive; skipping PVC usage metrics");
@@ -195,10 +195,10 @@ impl Mounted {
     }
 
     /// The directory of each claim, once, however many pods use it.
-    fn folders(&self) -> BTreeMap<ClaimName, PathBuf> {
+    fn directories(&self) -> BTreeMap<ClaimName, PathBuf> {
         let pods = self.lock();
         let claims = pods.values().flat_map(HashMap::values).filter_map(|entry| entry.claim.as_ref());
-        claims.map(|claim| (claim.name.clone(), claim.folder.clone())).collect()
+        claims.map(|claim| (claim.name.clone(), claim.directory.clone())).collect()
     }
 
     fn change(&self, uid: &str, volume: &str, change: impl FnOnce(&mut Entry)) {

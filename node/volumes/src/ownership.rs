@@ -19,15 +19,15 @@ pub(crate) fn group(pod: &Pod) -> Option<u32> {
 
 /// Makes the group own a directory and everything created in it later. Does nothing if it already does, or without
 /// root: a WebAssembly container has no groups.
-pub(crate) fn give(folder: &Path, group: Option<u32>) -> io::Result<()> {
+pub(crate) fn give(directory: &Path, group: Option<u32>) -> io::Result<()> {
     let Some(group) = group.filter(|_| rustix::process::geteuid().is_root()) else { return Ok(()) };
-    let data = fs::metadata(folder)?;
+    let data = fs::metadata(directory)?;
     if data.gid() == group && data.mode() & FOR_GROUP == FOR_GROUP {
         return Ok(());
     }
-    lchown(folder, None, Some(group))?;
+    lchown(directory, None, Some(group))?;
     // After the chown, which may clear the setgid bit.
-    fs::set_permissions(folder, fs::Permissions::from_mode(data.mode() | FOR_GROUP))
+    fs::set_permissions(directory, fs::Permissions::from_mode(data.mode() | FOR_GROUP))
 }
 
 /// Lets the group read a file that the node created.

@@ -24,7 +24,7 @@ use crate::{atomic_writer, content, ownership};
 
 /// One volume of one pod.
 pub(crate) struct ProjectedVolume {
-    folder: PathBuf,
+    directory: PathBuf,
     /// The volume's name in its pod.
     name: String,
     pod: Mutex<PodSnapshot>,
@@ -48,12 +48,12 @@ pub(crate) struct ProjectedVolume {
 struct PodSnapshot {
     pod: Packed<Pod>,
     /// A hash of the labels and annotations, to detect changes.
-    told: u64,
+    metadata_hash: u64,
 }
 
 impl PodSnapshot {
     fn new(pod: &Pod, volume: &str) -> Self {
-        Self { pod: Packed::new(&part(pod, volume)), told: told(pod) }
+        Self { pod: Packed::new(&part(pod, volume)), metadata_hash: metadata_hash(pod) }
     }
 }
 
@@ -87,19 +87,19 @@ fn part(pod: &Pod, volume: &str) -> Pod {
     }
 }
 
-fn told(pod: &Pod) -> u64 {
+fn metadata_hash(pod: &Pod) -> u64 {
     let mut hasher = DefaultHasher::new();
     (&pod.metadata.labels, &pod.metadata.annotations).hash(&mut hasher);
     hasher.finish()
 }
 
 impl ProjectedVolume {
-    pub(crate) fn new(folder: PathBuf, volume: &Volume, pod: &Pod, address: IpAddr) -> Self {
+    pub(crate) fn new(directory: PathBuf, volume: &Volume, pod: &Pod, address: IpAddr) -> Self {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let objects =
             volume_refs::references(volume).into_iter().map(|object| (namespace.to_owned(), object));
         Self {
-            folder,
+            directory,
             name: volume.name.clone(),
             pod: Mutex::new(PodSnapshot::new(pod, &volume.name)),
             objects: objects.collect(),
@@ -159,10 +159,10 @@ impl ProjectedVolume {
         });
         let files = content::files(volume, &inputs, sources).await?;
         *lock(&self.renew_at) = renew_at;
-        let (folder, group) = (self.folder.clone(), ownership::group(&pod));
+        let (directory, group) = (self.directory.clone(), ownership::group(&pod));
         // The lock moves into the blocking task, which cannot be cancelled once it has started.
         let write = move || {
-            let written = atomic_writer::replace(&folder, &files, group);
+            let written = atomic_writer::replace(&directory, &files, group);
             drop(gone);
             written
         };
@@ -172,12 +172,12 @@ impl ProjectedVolume {
 
     /// Creates the directory, to be filled later.
     pub(crate) fn create_empty(&self) -> io::Result<()> {
-        std::fs::create_dir_all(&self.folder)
+        std::fs::create_dir_all(&self.directory)
     }
 
     /// Whether the directory has files, even stale ones.
     pub(crate) fn has_files(&self) -> bool {
-        atomic_writer::current(&self.folder).exists()
+        atomic_writer::current(&self.directory).exists()
     }
 }
 
@@ -194,11 +194,11 @@ type ByDirectory = HashMap<PathBuf, Arc<ProjectedVolume>>;
 /// The table of all projected volumes. A cheap handle.
 #[derive(Clone, Default)]
 pub(crate) struct Table {
-    known: Arc<Mutex<TableState>>,
+    state: Arc<Mutex<TableState>>,
     /// Whether a volume was ever added.
     used: watch::Sender<bool>,
     /// Notified when a volume becomes due.
-    bell: Arc<Notify>,
+    notify: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -213,16 +213,16 @@ struct TableState {
 impl Table {
     /// Registers a volume before its first write, so that no change to its objects is missed.
     pub(crate) fn enter(&self, uid: &str, made: ProjectedVolume) -> Arc<ProjectedVolume> {
-        let mut known = lock(&self.known);
-        let volumes = known.pods.entry(uid.to_owned()).or_default();
-        if let Some(earlier) = volumes.get(&made.folder) {
+        let mut state = lock(&self.state);
+        let volumes = state.pods.entry(uid.to_owned()).or_default();
+        if let Some(earlier) = volumes.get(&made.directory) {
             std::mem::swap(&mut *lock(&earlier.pod), &mut *lock(&made.pod));
             return earlier.clone();
         }
         let made = Arc::new(made);
-        volumes.insert(made.folder.clone(), made.clone());
+        volumes.insert(made.directory.clone(), made.clone());
         for object in &made.objects {
-            known.users.entry(object.clone()).or_default().insert(made.folder.clone(), made.clone());
+            state.users.entry(object.clone()).or_default().insert(made.directory.clone(), made.clone());
         }
         self.used.send_replace(true);
         made
@@ -238,22 +238,22 @@ impl Table {
 
     /// Schedules a refresh of the volume.
     pub(crate) fn make_due(&self, made: Arc<ProjectedVolume>) {
-        lock(&self.known).due.insert(made.folder.clone(), made);
-        self.bell.notify_one();
+        lock(&self.state).due.insert(made.directory.clone(), made);
+        self.notify.notify_one();
     }
 
     /// Removes a pod's volumes from the table. Blocks until writes in progress have finished.
     pub(crate) fn remove(&self, uid: &str) {
         let volumes = {
-            let mut known = lock(&self.known);
-            let volumes = known.pods.remove(uid).unwrap_or_default();
+            let mut state = lock(&self.state);
+            let volumes = state.pods.remove(uid).unwrap_or_default();
             for made in volumes.values() {
-                known.due.remove(&made.folder);
+                state.due.remove(&made.directory);
                 for object in &made.objects {
-                    let Some(users) = known.users.get_mut(object) else { continue };
-                    users.remove(&made.folder);
+                    let Some(users) = state.users.get_mut(object) else { continue };
+                    users.remove(&made.directory);
                     if users.is_empty() {
-                        known.users.remove(object);
+                        state.users.remove(object);
                     }
                 }
             }
@@ -265,63 +265,63 @@ impl Table {
     }
 
     pub(crate) fn count(&self, totals: &mut Totals) {
-        for made in lock(&self.known).pods.values().flat_map(HashMap::values) {
+        for made in lock(&self.state).pods.values().flat_map(HashMap::values) {
             totals.entry(made.plugin).or_default().add(made.is_ready.load(Ordering::Relaxed));
         }
     }
 
     /// Schedules a refresh of the volumes that use the object.
     pub(crate) fn object_changed(&self, object: &Object) {
-        let mut known = lock(&self.known);
-        if let Some(users) = known.users.get(object).cloned() {
-            known.due.extend(users);
-            self.bell.notify_one();
+        let mut state = lock(&self.state);
+        if let Some(users) = state.users.get(object).cloned() {
+            state.due.extend(users);
+            self.notify.notify_one();
         }
     }
 
     /// Schedules a refresh of the pod's volumes if its labels or annotations have changed.
     pub(crate) fn pod_changed(&self, pod: &Arc<Pod>) {
-        let mut known = lock(&self.known);
+        let mut state = lock(&self.state);
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let Some(volumes) = known.pods.get(uid) else { return };
-        let (told, mut changed) = (told(pod), ByDirectory::new());
-        for (folder, made) in volumes {
+        let Some(volumes) = state.pods.get(uid) else { return };
+        let (hash, mut changed) = (metadata_hash(pod), ByDirectory::new());
+        for (directory, made) in volumes {
             let mut seen = lock(&made.pod);
-            if seen.told != told {
+            if seen.metadata_hash != hash {
                 *seen = PodSnapshot::new(pod, &made.name);
-                changed.insert(folder.clone(), made.clone());
+                changed.insert(directory.clone(), made.clone());
             }
         }
         if !changed.is_empty() {
-            known.due.extend(changed);
-            self.bell.notify_one();
+            state.due.extend(changed);
+            self.notify.notify_one();
         }
     }
 
     /// Schedules a refresh of the volumes whose tokens need renewal by either clock.
     pub(crate) fn renew(&self, now: Instant, wall: Timestamp) {
-        let mut known = lock(&self.known);
-        let volumes = known.pods.values().flatten();
+        let mut state = lock(&self.state);
+        let volumes = state.pods.values().flatten();
         let old = volumes.filter(|(_, made)| {
             let mut renew_at = lock(&made.renew_at);
             // Cleared, so that the volume does not become due again during its refresh.
             renew_at.take_if(|at| at.0 <= now || at.1 <= wall).is_some()
         });
-        let old: Vec<_> = old.map(|(folder, made)| (folder.clone(), made.clone())).collect();
+        let old: Vec<_> = old.map(|(directory, made)| (directory.clone(), made.clone())).collect();
         if !old.is_empty() {
-            known.due.extend(old);
-            self.bell.notify_one();
+            state.due.extend(old);
+            self.notify.notify_one();
         }
     }
 
     /// Waits until a volume is due, and takes all that are.
     pub(crate) async fn due(&self) -> Vec<Arc<ProjectedVolume>> {
         loop {
-            let due = std::mem::take(&mut lock(&self.known).due);
+            let due = std::mem::take(&mut lock(&self.state).due);
             if !due.is_empty() {
                 return due.into_values().collect();
             }
-            self.bell.notified().await;
+            self.notify.notified().await;
         }
     }
 

@@ -15,7 +15,7 @@ use rustix::fs::{CWD, Mode, openat};
 use rustix::mount::{MountFlags, mount_remount};
 
 use crate::empty_dir::is_mount;
-use crate::sub_path::FOLDER;
+use crate::sub_path::DIRECTORY_FLAGS;
 
 /// Creates read-only bind mounts. A cheap handle.
 #[derive(Clone)]
@@ -32,20 +32,22 @@ impl ReadOnly {
     }
 
     /// Returns a read-only path to the directory, and the handle that keeps it valid. `None` if there is none.
-    pub(crate) fn way_to(&self, folder: &Path) -> Option<(PathBuf, PinnedPath)> {
+    pub(crate) fn path_to(&self, directory: &Path) -> Option<(PathBuf, PinnedPath)> {
         self.all.get_or_init(|| self.open()).as_ref()?;
-        match folder.strip_prefix(&*self.root) {
-            Ok(_) if !is_mount(folder).unwrap_or(true) => self.way_inside(folder),
+        match directory.strip_prefix(&*self.root) {
+            Ok(_) if !is_mount(directory).unwrap_or(true) => self.path_inside(directory),
             // The bind mount would hide submounts.
-            _ if fs::canonicalize(folder).and_then(|folder| has_mounts(&folder)).unwrap_or(true) => None,
-            _ => self.mount(folder).map(|held| (held.path(), held)),
+            _ if fs::canonicalize(directory).and_then(|directory| has_mounts(&directory)).unwrap_or(true) => {
+                None
+            }
+            _ => self.mount(directory).map(|held| (held.path(), held)),
         }
     }
 
     /// A read-only path to a volume directory that is not a mount point. The directory need not exist yet.
-    pub(crate) fn way_inside(&self, folder: &Path) -> Option<(PathBuf, PinnedPath)> {
+    pub(crate) fn path_inside(&self, directory: &Path) -> Option<(PathBuf, PinnedPath)> {
         let all = self.all.get_or_init(|| self.open()).as_ref()?;
-        let inside = folder.strip_prefix(&*self.root).ok()?;
+        let inside = directory.strip_prefix(&*self.root).ok()?;
         Some((all.path().join(inside), all.clone()))
     }
 
@@ -60,28 +62,28 @@ impl ReadOnly {
         self.mount(&self.root)
     }
 
-    fn mount(&self, folder: &Path) -> Option<PinnedPath> {
-        let mounted = read_only(&self.root, folder);
-        let folder = folder.display();
-        let told = |error: &io::Error| {
-            tracing::warn!(%folder, %error, "failed to create read-only mount; only the runtime enforces read-only access");
+    fn mount(&self, directory: &Path) -> Option<PinnedPath> {
+        let mounted = read_only(&self.root, directory);
+        let directory = directory.display();
+        let log_failure = |error: &io::Error| {
+            tracing::warn!(folder = %directory, %error, "failed to create read-only mount; only the runtime enforces read-only access");
         };
-        mounted.inspect_err(told).ok()
+        mounted.inspect_err(log_failure).ok()
     }
 }
 
-fn read_only(home: &Path, folder: &Path) -> io::Result<PinnedPath> {
-    let named = BindMount::new(home, folder)?;
+fn read_only(home: &Path, directory: &Path) -> io::Result<PinnedPath> {
+    let named = BindMount::new(home, directory)?;
     // A guest needs neither devices nor executables.
     let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount_remount(named.path(), MountFlags::BIND | flags, c"")?;
-    Ok(PinnedPath::new(openat(CWD, named.path(), FOLDER, Mode::empty())?))
+    Ok(PinnedPath::new(openat(CWD, named.path(), DIRECTORY_FLAGS, Mode::empty())?))
 }
 
-fn has_mounts(folder: &Path) -> io::Result<bool> {
+fn has_mounts(directory: &Path) -> io::Result<bool> {
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     let mut points = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(Path::new);
-    Ok(points.any(|point| point != folder && point.starts_with(folder)))
+    Ok(points.any(|point| point != directory && point.starts_with(directory)))
 }
 
 #[cfg(test)]
@@ -95,13 +97,13 @@ mod tests {
     fn the_kernel_refuses_to_write_what_is_read_only() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let (root, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-        let folder = root.path().join("pod/volume");
-        fs::create_dir_all(&folder).unwrap();
+        let directory = root.path().join("pod/volume");
+        fs::create_dir_all(&directory).unwrap();
         let read_only = ReadOnly::new(Arc::new(root.path().to_owned()));
-        for folder in [folder.as_path(), elsewhere.path()] {
-            let (way, _held) = read_only.way_to(folder).unwrap();
-            fs::write(folder.join("file"), "before").unwrap();
-            fs::write(folder.join("file"), "after").unwrap();
+        for directory in [directory.as_path(), elsewhere.path()] {
+            let (way, _held) = read_only.path_to(directory).unwrap();
+            fs::write(directory.join("file"), "before").unwrap();
+            fs::write(directory.join("file"), "after").unwrap();
             assert_eq!(fs::read_to_string(way.join("file")).unwrap(), "after");
             for name in ["file", "new"] {
                 let error = fs::write(way.join(name), "x").unwrap_err();

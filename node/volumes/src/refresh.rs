@@ -26,7 +26,7 @@ const AT_A_TIME: usize = 8;
 const RETRY: Duration = Duration::from_secs(30);
 
 /// Interval between checks for tokens that need renewal. A token's minimum lifetime is ten minutes.
-const LOOK_AT_TOKENS: Duration = Duration::from_secs(60);
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The task that refreshes projected volumes.
 pub struct Refresher {
@@ -57,7 +57,7 @@ impl Refresher {
     async fn make_due(&self) {
         let mut failed: Vec<Arc<ProjectedVolume>> = Vec::new();
         let mut retry_at = tokio::time::Instant::now();
-        let mut tokens = tokio::time::interval(LOOK_AT_TOKENS);
+        let mut tokens = tokio::time::interval(TOKEN_CHECK_INTERVAL);
         loop {
             // Cancel-safe: due volumes stay in the table if the other branch wins.
             let due = tokio::select! {

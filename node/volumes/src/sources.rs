@@ -23,7 +23,7 @@ pub const ROOT_CA: &str = "kube-root-ca.crt";
 /// How long a pod in a new namespace waits for the objects that controllers create in every namespace.
 const NEW_NAMESPACE: Duration = Duration::from_secs(2);
 /// The polling interval.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 type Fetched<T> = Result<Option<Arc<T>>, Arc<kube::Error>>;
 
@@ -46,7 +46,7 @@ pub struct Sources {
     config_maps: Coalesce<(String, String), Fetched<ConfigMap>>,
     secrets: Coalesce<(String, String), Fetched<Secret>>,
     classes: Coalesce<String, Fetched<RuntimeClass>>,
-    kept: Arc<Mutex<ObjectCache>>,
+    cache: Arc<Mutex<ObjectCache>>,
 }
 
 impl Sources {
@@ -57,7 +57,7 @@ impl Sources {
             config_maps: Coalesce::default(),
             secrets: Coalesce::default(),
             classes: Coalesce::default(),
-            kept: Arc::default(),
+            cache: Arc::default(),
         }
     }
 
@@ -93,16 +93,16 @@ impl Sources {
             let key = (namespace.to_owned(), reference.clone());
             let found = match self.fetch(namespace, std::slice::from_ref(reference)).await {
                 Ok(found) => {
-                    let mut kept = self.kept();
-                    let last = kept.entry(key).or_default();
+                    let mut cache = self.cache();
+                    let last = cache.entry(key).or_default();
                     last.pods.insert(uid.to_owned());
                     last.found = found.clone();
                     found
                 }
                 Err(error) if is_refusal(&error) => return Err(error),
                 Err(error) => {
-                    let kept = self.kept();
-                    kept.get(&key).filter(|last| last.pods.contains(uid)).ok_or(error)?.found.clone()
+                    let cache = self.cache();
+                    cache.get(&key).filter(|last| last.pods.contains(uid)).ok_or(error)?.found.clone()
                 }
             };
             objects.config_maps.extend(found.config_maps);
@@ -113,15 +113,15 @@ impl Sources {
 
     /// Evicts the objects cached only for this pod, once none of its containers will start again.
     pub fn forget(&self, uid: &str) {
-        self.kept().retain(|_, last| {
+        self.cache().retain(|_, last| {
             last.pods.remove(uid);
             !last.pods.is_empty()
         });
     }
 
-    fn kept(&self) -> MutexGuard<'_, ObjectCache> {
+    fn cache(&self) -> MutexGuard<'_, ObjectCache> {
         // Never held while anything can panic.
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads the pod's `imagePullSecrets`. As upstream, a missing or invalid one is skipped, since the image may not
@@ -182,7 +182,7 @@ impl Sources {
         let made = loop {
             match api.create_token_request(account, &PostParams::default(), &request).await {
                 Err(kube::Error::Api(status)) if status.is_not_found() && Instant::now() < deadline => {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 made => break made?,
             }
@@ -197,7 +197,7 @@ impl Sources {
             match self.config_map(namespace, ROOT_CA).await {
                 Ok(Some(_)) => return,
                 Err(error) if !is_refusal(&error) => return,
-                _ => tokio::time::sleep(LOOK_AGAIN).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -240,12 +240,12 @@ mod tests {
 
     /// Fetches from an API that always responds with `code`, and for 200 with a ConfigMap of this version.
     async fn version_for(uid: &str, sources: &mut Sources, code: u16, version: &str) -> Option<String> {
-        let answer = match code {
+        let response = match code {
             200 => json!({"metadata": {"name": "m", "resourceVersion": version}}),
             _ => json!({"status": "Failure", "message": "no", "reason": "No", "code": code}),
         };
         let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
-            let body = http_body_util::Full::new(bytes::Bytes::from(answer.to_string()));
+            let body = http_body_util::Full::new(bytes::Bytes::from(response.to_string()));
             std::future::ready(http::Response::builder().status(code).body(body))
         });
         sources.client = kube::Client::new(service, "default");
@@ -271,8 +271,8 @@ mod tests {
             assert_eq!(got.as_deref(), want, "{uid} {code}");
         }
         sources.forget("a");
-        assert_eq!(sources.kept().len(), 1);
+        assert_eq!(sources.cache().len(), 1);
         sources.forget("b");
-        assert!(sources.kept().is_empty());
+        assert!(sources.cache().is_empty());
     }
 }

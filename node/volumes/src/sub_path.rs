@@ -18,7 +18,7 @@ pub(crate) fn part(
     missing: Missing,
     takes: MountSupport,
 ) -> Result<PinnedPath, String> {
-    let told = |error: Errno| match error {
+    let describe = |error: Errno| match error {
         Errno::NOTDIR if takes == MountSupport::Folders => {
             format!("subPath {sub_path:?} is not a directory, which a WebAssembly container requires")
         }
@@ -29,13 +29,13 @@ pub(crate) fn part(
     if !Path::new(sub_path).components().all(stays) {
         return Err(format!("subPath {sub_path:?} must be a relative path without \"..\""));
     }
-    let volume = openat(CWD, volume, FOLDER, Mode::empty()).map_err(told)?;
-    let kind = if takes == MountSupport::Folders { FOLDER } else { ANYTHING };
+    let volume = openat(CWD, volume, DIRECTORY_FLAGS, Mode::empty()).map_err(describe)?;
+    let kind = if takes == MountSupport::Folders { DIRECTORY_FLAGS } else { ANYTHING };
     let found = match find(&volume, sub_path, kind) {
-        Err(Errno::NOENT) if missing == Missing::Made => make(&volume, sub_path),
+        Err(Errno::NOENT) if missing == Missing::Create => make(&volume, sub_path),
         other => other,
     };
-    found.map(PinnedPath::new).map_err(told)
+    found.map(PinnedPath::new).map_err(describe)
 }
 
 fn find(volume: &OwnedFd, sub_path: &str, kind: OFlags) -> Result<OwnedFd, Errno> {
@@ -52,23 +52,23 @@ fn find(volume: &OwnedFd, sub_path: &str, kind: OFlags) -> Result<OwnedFd, Errno
 
 /// Creates the missing directories of the path, with the volume's own permissions. Follows no symlinks.
 fn make(volume: &OwnedFd, sub_path: &str) -> Result<OwnedFd, Errno> {
-    let rights = Mode::from_raw_mode(fstat(volume)?.st_mode);
-    let mut folder = openat(volume, ".", FOLDER, Mode::empty())?;
+    let permissions = Mode::from_raw_mode(fstat(volume)?.st_mode);
+    let mut directory = openat(volume, ".", DIRECTORY_FLAGS, Mode::empty())?;
     for part in Path::new(sub_path).components() {
         let Component::Normal(part) = part else { continue };
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        folder = match mkdirat(&folder, part, rights) {
+        directory = match mkdirat(&directory, part, permissions) {
             Ok(()) => {
-                let made = openat(&folder, part, flags, Mode::empty())?;
+                let made = openat(&directory, part, flags, Mode::empty())?;
                 // Override the umask.
-                fchmod(&made, rights)?;
+                fchmod(&made, permissions)?;
                 made
             }
-            Err(Errno::EXIST) => openat(&folder, part, flags | OFlags::PATH, Mode::empty())?,
+            Err(Errno::EXIST) => openat(&directory, part, flags | OFlags::PATH, Mode::empty())?,
             Err(error) => return Err(error),
         };
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 /// What a container can mount.
@@ -84,14 +84,14 @@ pub enum MountSupport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
     /// Create them.
-    Made,
+    Create,
     /// Fail.
-    Told,
+    Fail,
 }
 
 const ANYTHING: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
 /// Flags for holding a directory open.
-pub(crate) const FOLDER: OFlags = ANYTHING.union(OFlags::DIRECTORY);
+pub(crate) const DIRECTORY_FLAGS: OFlags = ANYTHING.union(OFlags::DIRECTORY);
 /// Retries for a path that changes while it is resolved.
 const TRIES: usize = 16;
 
@@ -105,12 +105,12 @@ mod tests {
 
     use super::*;
 
-    fn folder(volume: &Path, sub_path: &str, missing: Missing) -> Result<PinnedPath, String> {
+    fn directory(volume: &Path, sub_path: &str, missing: Missing) -> Result<PinnedPath, String> {
         part(volume, sub_path, missing, MountSupport::Folders)
     }
 
-    fn names(folder: &PinnedPath) -> Vec<String> {
-        let entries = fs::read_dir(folder.path()).unwrap();
+    fn names(directory: &PinnedPath) -> Vec<String> {
+        let entries = fs::read_dir(directory.path()).unwrap();
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     }
 
@@ -118,18 +118,18 @@ mod tests {
     fn a_sub_path_stays_in_its_volume() {
         let volume = TempDir::new().unwrap();
         let volume = volume.path();
-        let made = folder(volume, "a/./b", Missing::Made).unwrap();
+        let made = directory(volume, "a/./b", Missing::Create).unwrap();
         fs::write(volume.join("a/b/inside"), "").unwrap();
         assert_eq!(names(&made), ["inside"]);
         symlink("/", volume.join("out")).unwrap();
         fs::write(volume.join("file"), "").unwrap();
         for path in ["..", "a/../..", "/etc", "out", "out/etc", "file", "file/x"] {
-            assert!(folder(volume, path, Missing::Made).is_err(), "{path}");
+            assert!(directory(volume, path, Missing::Create).is_err(), "{path}");
         }
-        assert!(folder(volume, "absent", Missing::Told).is_err());
+        assert!(directory(volume, "absent", Missing::Fail).is_err());
         symlink("a/b", volume.join("in")).unwrap();
-        assert_eq!(names(&folder(volume, "in", Missing::Told).unwrap()), ["inside"]);
-        let file = part(volume, "in/inside", Missing::Told, MountSupport::Files).unwrap();
+        assert_eq!(names(&directory(volume, "in", Missing::Fail).unwrap()), ["inside"]);
+        let file = part(volume, "in/inside", Missing::Fail, MountSupport::Files).unwrap();
         assert!(fs::metadata(file.path()).unwrap().is_file());
     }
 
@@ -137,16 +137,16 @@ mod tests {
     fn what_is_made_has_the_rights_of_the_volume() {
         let volume = TempDir::new().unwrap();
         fs::set_permissions(volume.path(), fs::Permissions::from_mode(0o2777)).unwrap();
-        let made = folder(volume.path(), "a/b", Missing::Made).unwrap();
+        let made = directory(volume.path(), "a/b", Missing::Create).unwrap();
         assert_eq!(fs::metadata(made.path()).unwrap().permissions().mode() & 0o7777, 0o2777);
     }
 
     #[test]
-    fn a_link_put_in_the_place_of_a_folder_later_changes_nothing() {
+    fn replacing_a_directory_with_a_link_later_changes_nothing() {
         let volume = TempDir::new().unwrap();
         let (volume, outside) = (volume.path(), TempDir::new().unwrap());
         fs::write(outside.path().join("secret"), "").unwrap();
-        let held = folder(volume, "a", Missing::Made).unwrap();
+        let held = directory(volume, "a", Missing::Create).unwrap();
         fs::write(volume.join("a/inside"), "").unwrap();
         fs::rename(volume.join("a"), volume.join("b")).unwrap();
         symlink(outside.path(), volume.join("a")).unwrap();
@@ -173,7 +173,7 @@ mod tests {
             });
             let mut found = 0;
             for _ in 0..200_000 {
-                if let Ok(held) = folder(&volume, "way/deep", Missing::Told) {
+                if let Ok(held) = directory(&volume, "way/deep", Missing::Fail) {
                     found += 1;
                     assert_eq!(names(&held), ["inside"]);
                 }

@@ -17,7 +17,7 @@ use crate::{MountSupport, Volumes, mount_points};
 /// Longer messages are truncated, as upstream.
 const BYTES: u64 = 4096;
 /// A directory next to the pod's volumes. No volume can have this name.
-const FOLDER: &str = "..messages";
+const DIRECTORY: &str = "..messages";
 
 /// The message file's directory and path inside the container.
 pub(crate) fn place(container: &Container) -> Option<(&Path, &Path)> {
@@ -33,12 +33,12 @@ impl Volumes {
         if mounted(container, path).is_some() {
             return Ok(None);
         }
-        let folder = self.own(pod, container);
-        isopod_node_pod::dirs::remove(&folder)?;
-        std::fs::create_dir_all(&folder)?;
+        let directory = self.own(pod, container);
+        isopod_node_pod::dirs::remove(&directory)?;
+        std::fs::create_dir_all(&directory)?;
         let guest_path = parent.to_string_lossy().into_owned();
         Ok(Some(Mount {
-            host_path: folder,
+            host_path: directory,
             guest_path,
             access: Access::ReadWrite,
             held: None,
@@ -54,7 +54,7 @@ impl Volumes {
     /// The container's termination message file; `None` if this node cannot provide one.
     pub fn message_file(&self, pod: &Pod, container: &Container) -> Option<MessageFile> {
         let (parent, path) = place(container)?;
-        let (folder, inside) = match mounted(container, path) {
+        let (directory, inside) = match mounted(container, path) {
             None => (self.own(pod, container), PathBuf::new()),
             Some((volume, inside)) => {
                 let mut volumes = spec(pod).volumes.iter().flatten();
@@ -64,11 +64,11 @@ impl Volumes {
                 (self.folder(uid).join(volume), parent.strip_prefix(&inside).unwrap_or(parent).to_owned())
             }
         };
-        Some(MessageFile { folder, inside, path: path.to_owned() })
+        Some(MessageFile { directory, inside, path: path.to_owned() })
     }
 
     fn own(&self, pod: &Pod, container: &Container) -> PathBuf {
-        self.folder(pod.metadata.uid.as_deref().unwrap_or_default()).join(FOLDER).join(&container.name)
+        self.folder(pod.metadata.uid.as_deref().unwrap_or_default()).join(DIRECTORY).join(&container.name)
     }
 }
 
@@ -82,8 +82,8 @@ fn mounted<'a>(container: &'a Container, path: &Path) -> Option<(&'a str, PathBu
 /// A file that a container may have written before it exited.
 pub struct MessageFile {
     /// A directory on the host.
-    folder: PathBuf,
-    /// Relative to `folder`.
+    directory: PathBuf,
+    /// Relative to `directory`.
     inside: PathBuf,
     /// The path inside the container.
     path: PathBuf,
@@ -92,16 +92,17 @@ pub struct MessageFile {
 impl MessageFile {
     /// Reads the termination message. Blocks on the disk.
     pub fn read(&self) -> Option<String> {
-        read(&self.folder, &self.inside, &self.path)
+        read(&self.directory, &self.inside, &self.path)
     }
 }
 
 /// Symlinks are not followed, since the container may have created them.
-fn read(folder: &Path, inside: &Path, path: &Path) -> Option<String> {
+fn read(directory: &Path, inside: &Path, path: &Path) -> Option<String> {
     let held = match inside.as_os_str().is_empty() {
-        true => open(folder, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?,
+        true => open(directory, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?,
         false => {
-            let held = sub_path::part(folder, inside.to_str()?, Missing::Told, MountSupport::Folders).ok()?;
+            let held =
+                sub_path::part(directory, inside.to_str()?, Missing::Fail, MountSupport::Folders).ok()?;
             open(held.path(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?
         }
     };
@@ -142,13 +143,13 @@ mod tests {
 
     #[test]
     fn only_a_file_is_a_message() {
-        let folder = tempfile::tempdir().unwrap();
-        let deep = folder.path().join("a/b");
+        let directory = tempfile::tempdir().unwrap();
+        let deep = directory.path().join("a/b");
         std::fs::create_dir_all(&deep).unwrap();
         std::fs::write(deep.join("end"), "x".repeat(5000)).unwrap();
         std::os::unix::fs::symlink("/etc/passwd", deep.join("link")).unwrap();
         let read = |inside: &str, name: &str| {
-            read(folder.path(), Path::new(inside), Path::new(name)).unwrap_or_default()
+            read(directory.path(), Path::new(inside), Path::new(name)).unwrap_or_default()
         };
         assert_eq!(read("a/b", "/x/end").len(), 4096);
         for (inside, name) in [("a/b", "/x/link"), ("a", "/x/b"), ("", "/x/none"), ("../a", "/x/b")] {

@@ -22,8 +22,8 @@ fn files(pairs: &[(&str, &str)]) -> Files {
 
 #[test]
 fn files_are_replaced_as_a_whole() {
-    let folder = TempDir::new().unwrap();
-    let volume = folder.path().join("v");
+    let directory = TempDir::new().unwrap();
+    let volume = directory.path().join("v");
     let read = |name: &str| fs::read_to_string(volume.join(name)).ok();
     atomic_writer::replace(&volume, &files(&[("a", "1"), ("b", "2"), ("sub/c", "3")]), None).unwrap();
     assert_eq!(
@@ -45,21 +45,22 @@ fn files_are_replaced_as_a_whole() {
 
 #[test]
 fn a_change_that_fails_leaves_nothing_and_the_next_one_makes_up_for_it() {
-    let folder = TempDir::new().unwrap();
-    atomic_writer::replace(folder.path(), &files(&[("a", "1"), ("a/b", "below a file")]), None).unwrap_err();
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    let directory = TempDir::new().unwrap();
+    atomic_writer::replace(directory.path(), &files(&[("a", "1"), ("a/b", "below a file")]), None)
+        .unwrap_err();
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     // The second iteration simulates a previous attempt that had no space for the link.
     for _ in 0..2 {
-        atomic_writer::replace(folder.path(), &files(&[("a", "1")]), None).unwrap();
-        fs::remove_file(folder.path().join("a")).expect("it has its name");
+        atomic_writer::replace(directory.path(), &files(&[("a", "1")]), None).unwrap();
+        fs::remove_file(directory.path().join("a")).expect("it has its name");
     }
 }
 
 /// One thread keeps replacing the files; another must always see a consistent snapshot.
 #[test]
 fn readers_never_see_half_of_a_change() {
-    let folder = TempDir::new().unwrap();
-    let volume = folder.path().join("v");
+    let directory = TempDir::new().unwrap();
+    let volume = directory.path().join("v");
     let contents = ["1", "2"].map(|text| text.repeat(1 << 16));
     let replace = |turn: usize| {
         let content = contents[turn % 2].as_str();
@@ -83,7 +84,7 @@ fn readers_never_see_half_of_a_change() {
 
 struct Fixture {
     volumes: Volumes,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Fixture {
@@ -96,14 +97,15 @@ impl Fixture {
     }
 
     fn with(client: kube::Client) -> Self {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let host =
             Host { node_name: "n".into(), address: [127, 0, 0, 1].into(), allocatable: BTreeMap::new() };
-        let claims = Claims::new(client.clone(), "n", folder.path());
+        let claims = Claims::new(client.clone(), "n", directory.path());
         let images =
-            Images::open(isopod_images::Config::new(folder.path().join("images")), client.clone()).unwrap();
-        let volumes = Volumes::new(folder.path().to_owned(), Sources::new(client), claims, images, host);
-        Self { volumes, _folder: folder }
+            Images::open(isopod_images::Config::new(directory.path().join("images")), client.clone())
+                .unwrap();
+        let volumes = Volumes::new(directory.path().to_owned(), Sources::new(client), claims, images, host);
+        Self { volumes, _directory: directory }
     }
 
     async fn mounts(&self, volumes: Value, mounts: Value) -> Result<Vec<Mount>, String> {
@@ -181,9 +183,9 @@ async fn what_cannot_be_mounted_is_named() {
     }
     let mut registry = Registry::default();
     fixture.volumes.register(&mut registry);
-    let told = isopod_node_pod::metrics::text(&[&registry]).unwrap();
+    let text = isopod_node_pod::metrics::text(&[&registry]).unwrap();
     let labels = r#"operation_name="volume_mount",volume_plugin="kubernetes.io/host-path""#;
-    assert!(told.contains(&format!("storage_operation_errors_total{{{labels}}} 1\n")), "{told}");
+    assert!(text.contains(&format!("storage_operation_errors_total{{{labels}}} 1\n")), "{text}");
 }
 
 #[tokio::test]
@@ -199,7 +201,7 @@ async fn a_sub_path_of_a_variable_without_a_value_is_not_the_whole_volume() {
 }
 
 #[tokio::test]
-async fn single_files_share_a_folder_above_them_that_hides_no_other() {
+async fn single_files_share_a_parent_directory_that_hides_no_other() {
     let fixture = Fixture::new();
     let volumes = json!([{"name": "e", "emptyDir": {}}, {"name": "d", "downwardAPI": {"items": [
         {"path": "name", "fieldRef": {"fieldPath": "metadata.name"}},
@@ -255,14 +257,14 @@ async fn a_mount_is_listed_in_the_one_around_it_but_never_behind_a_link() {
 
 #[test]
 fn the_place_of_another_mount_outlasts_a_change() {
-    let folder = TempDir::new().unwrap();
-    fs::create_dir(folder.path().join("place")).unwrap();
-    atomic_writer::replace(folder.path(), &files(&[("a", "1")]), None).unwrap();
-    assert!(folder.path().join("place").is_dir());
+    let directory = TempDir::new().unwrap();
+    fs::create_dir(directory.path().join("place")).unwrap();
+    atomic_writer::replace(directory.path(), &files(&[("a", "1")]), None).unwrap();
+    assert!(directory.path().join("place").is_dir());
 }
 
 #[tokio::test]
-async fn a_sub_path_that_names_no_key_is_an_empty_folder_until_there_is_one() {
+async fn a_sub_path_that_names_no_key_is_an_empty_directory_until_there_is_one() {
     let fixture = Fixture::new();
     let volumes = |path: &str| json!([{"name": "d", "downwardAPI": {"items": [{"path": path, "fieldRef": {"fieldPath": "metadata.name"}}]}}]);
     let wanted = json!([{"name": "d", "mountPath": "/etc/key", "subPath": "key"}]);
@@ -291,10 +293,10 @@ async fn a_container_starts_again_with_the_last_files_of_an_object_that_cannot_b
 #[test]
 fn files_have_the_mode_that_was_asked_for() {
     use std::os::unix::fs::MetadataExt as _;
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let files = [("a".to_owned(), FileContent { mode: 0o777, ..file("") })].into_iter().collect();
-    atomic_writer::replace(folder.path(), &files, None).unwrap();
-    assert_eq!(fs::metadata(folder.path().join("a")).unwrap().mode() & 0o7777, 0o777);
+    atomic_writer::replace(directory.path(), &files, None).unwrap();
+    assert_eq!(fs::metadata(directory.path().join("a")).unwrap().mode() & 0o7777, 0o777);
 }
 
 /// The names of the volumes that are due now.
@@ -367,16 +369,16 @@ fn a_token_is_replaced_when_most_of_its_life_is_over() {
     }
 }
 
-/// An API with one claim, whose volume is in `folder`.
-fn one_claim(folder: &Path) -> kube::Client {
+/// An API with one claim, whose volume is in `directory`.
+fn one_claim(directory: &Path) -> kube::Client {
     let claim = json!({"metadata": {"name": "data", "namespace": "ns", "uid": "c"}, "spec": {"volumeName": "pv"},
                        "status": {"phase": "Bound"}});
     let volume =
-        json!({"metadata": {"name": "pv"}, "spec": {"claimRef": {"uid": "c"}, "local": {"path": folder}}});
+        json!({"metadata": {"name": "pv"}, "spec": {"claimRef": {"uid": "c"}, "local": {"path": directory}}});
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
         let is_claim = request.uri().path().contains("/persistentvolumeclaims/");
-        let answer = if is_claim { claim.to_string() } else { volume.to_string() };
-        let body = http_body_util::Full::new(bytes::Bytes::from(answer));
+        let response = if is_claim { claim.to_string() } else { volume.to_string() };
+        let body = http_body_util::Full::new(bytes::Bytes::from(response));
         async move { Ok::<_, std::convert::Infallible>(http::Response::new(body)) }
     });
     kube::Client::new(service, "default")
@@ -420,9 +422,9 @@ fn tokens() -> kube::Client {
     let given = Arc::new(std::sync::atomic::AtomicU32::new(0));
     let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
         let number = given.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let answer = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "metadata": {}, "spec": {"audiences": []},
+        let response = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "metadata": {}, "spec": {"audiences": []},
                             "status": {"token": format!("token {number}"), "expirationTimestamp": "2026-01-01T00:00:00Z"}});
-        let body = http_body_util::Full::new(bytes::Bytes::from(answer.to_string()));
+        let body = http_body_util::Full::new(bytes::Bytes::from(response.to_string()));
         async move { Ok::<_, std::convert::Infallible>(http::Response::new(body)) }
     });
     kube::Client::new(service, "default")
@@ -443,9 +445,9 @@ async fn a_token_that_cannot_be_written_names_its_volume_and_is_written_at_the_n
     fs::create_dir_all(&pod).unwrap();
     let in_the_way = pod.join("kube-api-access-x");
     fs::write(&in_the_way, "").unwrap();
-    let told = filling.fill().await.unwrap_err();
-    assert!(told.starts_with(r#"MountVolume.SetUp failed for volume "kube-api-access-x" : "#), "{told}");
-    assert!(told.contains("os error"), "{told}");
+    let error = filling.fill().await.unwrap_err();
+    assert!(error.starts_with(r#"MountVolume.SetUp failed for volume "kube-api-access-x" : "#), "{error}");
+    assert!(error.contains("os error"), "{error}");
     fs::remove_file(in_the_way).unwrap();
     filling.fill().await.unwrap();
     assert_eq!(fs::read_to_string(mount.host_path.join("token")).unwrap(), "token 1");

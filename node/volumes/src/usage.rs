@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// The pause is at least this multiple of a scan's duration, so that volumes with many files are scanned less often.
 const SHARE: u32 = 20;
 /// Minimum size counted per directory, so that a size limit also bounds the work of a scan.
-const LEAST_OF_A_FOLDER: u64 = 4096;
+const DIRECTORY_BYTES_MIN: u64 = 4096;
 
 /// The directories with size limits, by pod. A cheap handle.
 #[derive(Clone, Default)]
@@ -53,9 +53,9 @@ impl LimitExceeded {
 }
 
 impl SizeLimits {
-    /// Tracks the pod if it has volumes with size limits. `folders` is their parent directory; they need not exist yet.
-    pub(crate) fn add(&self, pod: &Pod, folders: &Path) {
-        let limited = limited(pod, folders);
+    /// Tracks the pod if it has volumes with size limits. `parent` is their parent directory; they need not exist yet.
+    pub(crate) fn add(&self, pod: &Pod, parent: &Path) {
+        let limited = limited(pod, parent);
         if !limited.is_empty() {
             let uid = pod.metadata.uid.clone().unwrap_or_default();
             self.pods.send_modify(|pods| drop(pods.insert(uid, limited)));
@@ -74,7 +74,7 @@ impl SizeLimits {
             self.pods.subscribe().wait_for(|pods| !pods.is_empty()).await.ok();
             sleep(pause).await;
             let (pods, began) = (self.pods.borrow().clone(), Instant::now());
-            let found = tokio::task::spawn_blocking(move || look(&pods)).await.unwrap_or_default();
+            let found = tokio::task::spawn_blocking(move || scan(&pods)).await.unwrap_or_default();
             if !found.is_empty() {
                 found.iter().for_each(|pod| self.remove(&pod.uid));
                 return found;
@@ -85,22 +85,22 @@ impl SizeLimits {
 }
 
 /// Returns the pods with a directory over its limit.
-fn look(pods: &Pods) -> Vec<LimitExceeded> {
-    let outgrown = |(uid, folders): (&String, &Arc<[LimitedDirectory]>)| {
+fn scan(pods: &Pods) -> Vec<LimitExceeded> {
+    let outgrown = |(uid, directories): (&String, &Arc<[LimitedDirectory]>)| {
         Some(LimitExceeded {
             uid: uid.clone(),
-            message: folders.iter().find_map(LimitedDirectory::outgrown)?,
+            message: directories.iter().find_map(LimitedDirectory::outgrown)?,
         })
     };
     pods.iter().filter_map(outgrown).collect()
 }
 
-fn limited(pod: &Pod, folders: &Path) -> Arc<[LimitedDirectory]> {
+fn limited(pod: &Pod, parent: &Path) -> Arc<[LimitedDirectory]> {
     let volumes = spec(pod).volumes.iter().flatten();
     let limited = volumes.filter_map(|volume| {
         let source = volume.empty_dir.as_ref()?;
         Some(LimitedDirectory {
-            path: folders.join(&volume.name),
+            path: parent.join(&volume.name),
             volume: volume.name.clone(),
             bytes: limit(source)?,
             limit: source.size_limit.clone()?.0,
@@ -132,18 +132,18 @@ pub struct DirectoryUsage {
 
 impl DirectoryUsage {
     /// Scans the whole directory. Blocks on the disk.
-    pub fn below(folder: &Path) -> Self {
-        Self::until(folder, |_| false)
+    pub fn below(directory: &Path) -> Self {
+        Self::until(directory, |_| false)
     }
 
     /// Scans until `is_enough` returns true. Skips entries deleted meanwhile, and other mounts.
-    fn until(folder: &Path, is_enough: impl Fn(&Self) -> bool) -> Self {
+    fn until(directory: &Path, is_enough: impl Fn(&Self) -> bool) -> Self {
         let mut taken = Self::default();
-        let visited = dirs::visit(folder, |found| {
+        let visited = dirs::visit(directory, |found| {
             let bytes = u64::try_from(found.st_blocks).unwrap_or(0) * 512;
-            let is_folder = FileType::from_raw_mode(found.st_mode).is_dir();
+            let is_directory = FileType::from_raw_mode(found.st_mode).is_dir();
             taken.files += 1;
-            taken.bytes += if is_folder { bytes.max(LEAST_OF_A_FOLDER) } else { bytes };
+            taken.bytes += if is_directory { bytes.max(DIRECTORY_BYTES_MIN) } else { bytes };
             is_enough(&taken)
         });
         if visited == VisitOutcome::TooDeep { UNCOUNTABLE } else { taken }
@@ -172,25 +172,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_may_fill_its_folder_and_goes_when_it_has_outgrown_it() {
-        let folders = TempDir::new().unwrap();
+    fn a_pod_may_fill_its_directory_and_is_reported_beyond_the_limit() {
+        let parent = TempDir::new().unwrap();
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {"uid": "u"}, "spec": {"containers": [], "volumes": [
             {"name": "free", "emptyDir": {}}, {"name": "small", "emptyDir": {"sizeLimit": "64Ki"}}]}}))
             .unwrap();
-        let write = |name: &str, size: usize| fs::write(folders.path().join(name), vec![1; size]).unwrap();
+        let write = |name: &str, size: usize| fs::write(parent.path().join(name), vec![1; size]).unwrap();
         for name in ["free", "small/in"] {
-            fs::create_dir_all(folders.path().join(name)).unwrap();
+            fs::create_dir_all(parent.path().join(name)).unwrap();
         }
         write("free/a", 100_000);
         write("small/a", 50_000);
         let limited = SizeLimits::default();
-        limited.add(&pod, folders.path());
-        assert_eq!(look(&limited.pods.borrow()), []);
+        limited.add(&pod, parent.path());
+        assert_eq!(scan(&limited.pods.borrow()), []);
         write("small/in/b", 20_000);
         let message = "Usage of EmptyDir volume \"small\" exceeds the limit \"64Ki\". ".to_owned();
-        assert_eq!(look(&limited.pods.borrow()), [LimitExceeded { uid: "u".into(), message }]);
+        assert_eq!(scan(&limited.pods.borrow()), [LimitExceeded { uid: "u".into(), message }]);
         limited.remove("u");
-        assert_eq!(look(&limited.pods.borrow()), []);
+        assert_eq!(scan(&limited.pods.borrow()), []);
     }
 }
