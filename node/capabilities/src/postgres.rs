@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use tokio_postgres::Statement;
 pub use tokio_postgres::error::DbError;
 
-use self::decode::{Raw, Room};
+use self::decode::{Raw, ResultBudget};
 use self::session::{Session, Target};
 pub use self::value::{Column, DataType, Range, Value};
 use crate::context::{Context, clean_up, result_too_large, with_causes};
@@ -90,7 +90,11 @@ impl Servers {
                 Box::pin(target.connect(self.context.pod.clone())).await?
             }
         };
-        Ok(Connection { lease: Some((slot, session)), turn: Mutex::new(()), context: self.context.clone() })
+        Ok(Connection {
+            lease: Some((slot, session)),
+            statement_lock: Mutex::new(()),
+            context: self.context.clone(),
+        })
     }
 }
 
@@ -98,7 +102,7 @@ impl Servers {
 pub struct Connection {
     lease: Option<(Slot<Session>, Session)>,
     /// Held during a statement.
-    turn: Mutex<()>,
+    statement_lock: Mutex<()>,
     context: Arc<Context>,
 }
 
@@ -109,16 +113,16 @@ impl Connection {
             let statement = self.prepare(sql, parameters).await?;
             let columns = statement.columns().iter().map(Column::of).collect();
             let mut stream = Box::pin(self.session().client.query_raw(&statement, parameters).await?);
-            let (mut rows, mut room) = (Vec::new(), Room::default());
+            let (mut rows, mut budget) = (Vec::new(), ResultBudget::default());
             while let Some(row) = stream.try_next().await? {
-                room.take(size_of::<Vec<Value>>())?;
+                budget.take(size_of::<Vec<Value>>())?;
                 let values = row.columns().iter().enumerate();
                 let values = values.map(|(index, column)| {
-                    decode::value(column, row.try_get::<_, Raw<'_>>(index)?, &mut room)
+                    decode::value(column, row.try_get::<_, Raw<'_>>(index)?, &mut budget)
                 });
                 rows.push(values.collect::<Result<_, Error>>()?);
             }
-            Ok(Rows { columns, rows, bytes: room.used() })
+            Ok(Rows { columns, rows, bytes: budget.used() })
         })
         .await
     }
@@ -148,7 +152,7 @@ impl Connection {
 
     /// Runs `work`. If it is dropped or stops in the middle of a response, the statement is cancelled and the session closed.
     async fn run<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let (_turn, session) = (self.turn.lock().await, self.session());
+        let (_guard, session) = (self.statement_lock.lock().await, self.session());
         let statement = session.begin_statement();
         let result = match work.await {
             Err(Error::Connection(_)) if session.limit.is_exceeded() => Err(Error::TooLarge),

@@ -31,9 +31,9 @@ impl<'a> FromSql<'a> for Raw<'a> {
 
 /// Counts the memory of a decoded result, which can be many times its size on the wire.
 #[derive(Default)]
-pub(super) struct Room(usize);
+pub(super) struct ResultBudget(usize);
 
-impl Room {
+impl ResultBudget {
     pub(super) fn take(&mut self, bytes: usize) -> Result<(), Error> {
         self.0 += bytes;
         if self.0 > MAX_RESULT_BYTES { Err(Error::TooLarge) } else { Ok(()) }
@@ -47,11 +47,11 @@ impl Room {
 pub(super) fn value(
     column: &tokio_postgres::Column,
     Raw(raw): Raw<'_>,
-    room: &mut Room,
+    budget: &mut ResultBudget,
 ) -> Result<Value, Error> {
-    room.take(size_of::<Value>() + raw.map_or(0, <[u8]>::len))?;
+    budget.take(size_of::<Value>() + raw.map_or(0, <[u8]>::len))?;
     let Some(raw) = raw else { return Ok(Value::Null) };
-    decode(column.type_(), raw, room).map_err(|error| match error.downcast::<Error>() {
+    decode(column.type_(), raw, budget).map_err(|error| match error.downcast::<Error>() {
         Ok(error) => *error,
         Err(error) => {
             Error::Conversion(format!("cannot read column {:?}: {error}; cast it to text", column.name()))
@@ -59,19 +59,19 @@ pub(super) fn value(
     })
 }
 
-fn decode(kind: &Type, mut raw: &[u8], room: &mut Room) -> Decoded<Value> {
-    let int32 = |raw: &[u8], _: &mut Room| wire::int4_from_sql(raw);
-    let int64 = |raw: &[u8], _: &mut Room| wire::int8_from_sql(raw);
-    let text = |raw: &[u8], _: &mut Room| wire::text_from_sql(raw).map(str::to_owned);
+fn decode(kind: &Type, mut raw: &[u8], budget: &mut ResultBudget) -> Decoded<Value> {
+    let int32 = |raw: &[u8], _: &mut ResultBudget| wire::int4_from_sql(raw);
+    let int64 = |raw: &[u8], _: &mut ResultBudget| wire::int8_from_sql(raw);
+    let text = |raw: &[u8], _: &mut ResultBudget| wire::text_from_sql(raw).map(str::to_owned);
     Ok(match DataType::of(kind) {
         DataType::Boolean => Value::Boolean(wire::bool_from_sql(raw)?),
         DataType::Int8 => Value::Int8(wire::char_from_sql(raw)?),
         DataType::Int16 => Value::Int16(wire::int2_from_sql(raw)?),
-        DataType::Int32 => Value::Int32(int32(raw, room)?),
-        DataType::Int64 => Value::Int64(int64(raw, room)?),
+        DataType::Int32 => Value::Int32(int32(raw, budget)?),
+        DataType::Int64 => Value::Int64(int64(raw, budget)?),
         DataType::Floating32 => Value::Floating32(wire::float4_from_sql(raw)?),
         DataType::Floating64 => Value::Floating64(wire::float8_from_sql(raw)?),
-        DataType::Str => Value::Str(text(raw, room)?),
+        DataType::Str => Value::Str(text(raw, budget)?),
         DataType::Binary => Value::Binary(raw.to_vec()),
         DataType::Date => Value::Date(date(Date::from_sql(kind, raw)?)),
         DataType::Time => Value::Time(time(Time::from_sql(kind, raw)?)),
@@ -83,14 +83,14 @@ fn decode(kind: &Type, mut raw: &[u8], room: &mut Room) -> Decoded<Value> {
         }
         DataType::Uuid => Value::Uuid(uuid::Uuid::from_sql(kind, raw)?.to_string()),
         DataType::Jsonb => Value::Jsonb(raw.strip_prefix(&[1]).ok_or("unknown version of jsonb")?.to_vec()),
-        DataType::Decimal => Value::Decimal(decimal(raw, room)?),
-        DataType::RangeInt32 => Value::RangeInt32(range(raw, room, int32, 0)?),
-        DataType::RangeInt64 => Value::RangeInt64(range(raw, room, int64, 0)?),
-        DataType::RangeDecimal => Value::RangeDecimal(range(raw, room, decimal, "0".to_owned())?),
-        DataType::ArrayInt32 => Value::ArrayInt32(array(raw, room, int32)?),
-        DataType::ArrayInt64 => Value::ArrayInt64(array(raw, room, int64)?),
-        DataType::ArrayDecimal => Value::ArrayDecimal(array(raw, room, decimal)?),
-        DataType::ArrayStr => Value::ArrayStr(array(raw, room, text)?),
+        DataType::Decimal => Value::Decimal(decimal(raw, budget)?),
+        DataType::RangeInt32 => Value::RangeInt32(range(raw, budget, int32, 0)?),
+        DataType::RangeInt64 => Value::RangeInt64(range(raw, budget, int64, 0)?),
+        DataType::RangeDecimal => Value::RangeDecimal(range(raw, budget, decimal, "0".to_owned())?),
+        DataType::ArrayInt32 => Value::ArrayInt32(array(raw, budget, int32)?),
+        DataType::ArrayInt64 => Value::ArrayInt64(array(raw, budget, int64)?),
+        DataType::ArrayDecimal => Value::ArrayDecimal(array(raw, budget, decimal)?),
+        DataType::ArrayStr => Value::ArrayStr(array(raw, budget, text)?),
         DataType::Interval => Value::Interval {
             micros: raw.try_get_i64()?,
             days: raw.try_get_i32()?,
@@ -111,7 +111,7 @@ fn time(time: Time) -> (u8, u8, u8, u32) {
 
 /// A `numeric` is a count of digits in base 10,000, the exponent of the first, a sign, the number of decimal places, and the
 /// digits.
-fn decimal(mut raw: &[u8], room: &mut Room) -> Decoded<String> {
+fn decimal(mut raw: &[u8], budget: &mut ResultBudget) -> Decoded<String> {
     let (count, weight) = (raw.try_get_u16()?, i32::from(raw.try_get_i16()?));
     let (sign, places) = (raw.try_get_u16()?, raw.try_get_u16()?);
     let digits = (0..count).map(|_| raw.try_get_u16()).collect::<Result<Vec<_>, _>>()?;
@@ -131,20 +131,20 @@ fn decimal(mut raw: &[u8], room: &mut Room) -> Decoded<String> {
     let mut fraction: String =
         (1..=i32::from(places.div_ceil(4))).map(|place| group(weight + place)).collect();
     fraction.truncate(places.into());
-    room.take(whole.len() + fraction.len())?;
+    budget.take(whole.len() + fraction.len())?;
     Ok(format!("{sign}{whole}{}{fraction}", if places > 0 { "." } else { "" }))
 }
 
 /// The interface has no empty range, so that becomes `[zero, zero)`.
 fn range<T: Clone>(
     raw: &[u8],
-    room: &mut Room,
-    element: impl Fn(&[u8], &mut Room) -> Decoded<T>,
+    budget: &mut ResultBudget,
+    element: impl Fn(&[u8], &mut ResultBudget) -> Decoded<T>,
     zero: T,
 ) -> Decoded<Range<T>> {
     let mut bound = |bound: RangeBound<Option<&[u8]>>| match bound {
-        RangeBound::Inclusive(Some(raw)) => element(raw, room).map(|value| Some((value, true))),
-        RangeBound::Exclusive(Some(raw)) => element(raw, room).map(|value| Some((value, false))),
+        RangeBound::Inclusive(Some(raw)) => element(raw, budget).map(|value| Some((value, true))),
+        RangeBound::Exclusive(Some(raw)) => element(raw, budget).map(|value| Some((value, false))),
         _ => Ok(None),
     };
     Ok(match wire::range_from_sql(raw)? {
@@ -155,8 +155,8 @@ fn range<T: Clone>(
 
 fn array<T>(
     raw: &[u8],
-    room: &mut Room,
-    element: impl Fn(&[u8], &mut Room) -> Decoded<T>,
+    budget: &mut ResultBudget,
+    element: impl Fn(&[u8], &mut ResultBudget) -> Decoded<T>,
 ) -> Decoded<Vec<Option<T>>> {
     let array = wire::array_from_sql(raw)?;
     if array.dimensions().count()? > 1 {
@@ -164,8 +164,8 @@ fn array<T>(
     }
     let (mut elements, mut values) = (array.values(), Vec::new());
     while let Some(raw) = elements.next()? {
-        room.take(size_of::<Option<T>>())?;
-        values.push(raw.map(|raw| element(raw, room)).transpose()?);
+        budget.take(size_of::<Option<T>>())?;
+        values.push(raw.map(|raw| element(raw, budget)).transpose()?);
     }
     Ok(values)
 }
