@@ -22,9 +22,9 @@ use k8s_openapi::api::certificates::v1::{
 };
 
 /// How long an issued, denied or failed request is retained.
-const DECIDED_LIFE: Duration = Duration::from_secs(3600);
+const DECIDED_RETENTION: Duration = Duration::from_secs(3600);
 /// How long an undecided request is retained.
-const PENDING_LIFE: Duration = Duration::from_secs(24 * 3600);
+const PENDING_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// How often an unchanged request is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// Key usages that this signer allows; the last one is required.
@@ -49,7 +49,7 @@ enum Step {
     /// Do nothing until it changes or expires.
     Waits,
     /// Sign it, or record why it was refused.
-    LastSeen,
+    Sign,
     /// It has expired.
     Delete,
 }
@@ -85,7 +85,7 @@ impl Controller for CertificateSigner {
         let Some(mut request) = found else { return Ok(()) };
         let written = match step(&request, Timestamp::now()) {
             Step::Waits => Ok(()),
-            Step::LastSeen => {
+            Step::Sign => {
                 sign(&mut request, &check.authority);
                 context.objects.update_status(&request).await.map(drop)
             }
@@ -107,14 +107,14 @@ fn step(request: &CertificateSigningRequest, now: Timestamp) -> Step {
         && !is_issued
         && request.spec.signer_name == CLIENT_SIGNER
     {
-        return Step::LastSeen;
+        return Step::Sign;
     }
     let conditions = request.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let decided = conditions.filter_map(|condition| condition.last_update_time.as_ref()).max();
     // A decision without a timestamp is treated as pending.
     let (since, life) = match decided.filter(|_| is_issued || has("Denied") || has("Failed")) {
-        Some(decided) => (Some(decided), DECIDED_LIFE),
-        None => (request.metadata.creation_timestamp.as_ref(), PENDING_LIFE),
+        Some(decided) => (Some(decided), DECIDED_RETENTION),
+        None => (request.metadata.creation_timestamp.as_ref(), PENDING_RETENTION),
     };
     match since.is_some_and(|since| helpers::remaining(since, life, now).is_none()) {
         true => Step::Delete,
@@ -192,7 +192,7 @@ mod tests {
         for (conditions, hours, expected) in [
             (&[][..], 0, Step::Waits),
             (&[], 24, Step::Delete),
-            (&["Approved"], 0, Step::LastSeen),
+            (&["Approved"], 0, Step::Sign),
             (&["Denied"], 2, Step::Waits),
             (&["Denied"], 3, Step::Delete),
             (&["Approved", "Failed"], 3, Step::Delete),

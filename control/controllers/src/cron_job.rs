@@ -65,7 +65,7 @@ impl Plan {
         self.actions.is_empty() && self.status.is_none() && self.happened.is_empty()
     }
 
-    fn tell(&mut self, level: Level, reason: &'static str, message: impl Into<String>) {
+    fn record_event(&mut self, level: Level, reason: &'static str, message: impl Into<String>) {
         self.happened.push(CronJobEvent { level, reason, message: message.into() });
     }
 }
@@ -96,12 +96,12 @@ pub(crate) fn plan(
             }
             (Err(error), _) => {
                 let message = format!("unparseable schedule: {:?} : {error}", spec.schedule);
-                plan.tell(Level::Warning, "UnparseableSchedule", message);
+                plan.record_event(Level::Warning, "UnparseableSchedule", message);
             }
             (_, None) => {
                 let name = spec.time_zone.as_deref().unwrap_or_default();
                 let message = format!("invalid timeZone: {name:?}: no such zone in this machine's zoneinfo");
-                plan.tell(Level::Warning, "UnknownTimeZone", message);
+                plan.record_event(Level::Warning, "UnknownTimeZone", message);
             }
         }
     }
@@ -128,7 +128,7 @@ fn start_due(
     let next = schedule.next(now, zone).map(|next| next.duration_since(now));
     if next.is_none() {
         let message = format!("invalid schedule: {} : it names no time that exists", spec.schedule);
-        return plan.tell(Level::Warning, "InvalidSchedule", message);
+        return plan.record_event(Level::Warning, "InvalidSchedule", message);
     }
     plan.again_after = next.and_then(|wait| Duration::try_from(wait).ok());
     let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
@@ -141,7 +141,7 @@ fn start_due(
     if missed > MISSED_MAX {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        plan.tell(Level::Warning, "TooManyMissedTimes", message);
+        plan.record_event(Level::Warning, "TooManyMissedTimes", message);
     }
     let job = new_job(cron_job, due, zone);
     if jobs.iter().any(|own| own.metadata.name == job.metadata.name) {
@@ -152,7 +152,7 @@ fn start_due(
         Some("Forbid") if running.clone().next().is_some() => {
             let message =
                 "Not starting job because prior execution is running and concurrency policy is Forbid";
-            plan.tell(Level::Normal, "JobAlreadyActive", message);
+            plan.record_event(Level::Normal, "JobAlreadyActive", message);
             return;
         }
         Some("Replace") => plan.actions.extend(running.cloned().map(|job| Action::Delete { job })),
@@ -165,7 +165,11 @@ fn start_due(
 fn note_missed(late: Option<Timestamp>, plan: &mut Plan) {
     if let Some(due) = late.filter(|due| plan.missed != Some(*due)) {
         let time = due.strftime("%a, %d %b %Y %H:%M:%S %z");
-        plan.tell(Level::Warning, "MissSchedule", format!("Missed scheduled time to start a job: {time}"));
+        plan.record_event(
+            Level::Warning,
+            "MissSchedule",
+            format!("Missed scheduled time to start a job: {time}"),
+        );
         plan.missed = late;
     }
 }
@@ -232,7 +236,7 @@ fn note_completed(cron_job: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) {
         let condition = if holds(job, "Complete") { "Complete" } else { "Failed" };
         let name = helpers::name(&job.metadata);
         let message = format!("Saw completed job: {name}, condition: {condition}");
-        plan.tell(Level::Normal, "SawCompletedJob", message);
+        plan.record_event(Level::Normal, "SawCompletedJob", message);
     }
 }
 

@@ -23,7 +23,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::debounce::Debounce;
 
 /// Maximum number of concurrent deletions.
-const TOGETHER: usize = 256;
+const CONCURRENT_DELETES: usize = 256;
 
 /// Maintains the status of CustomResourceDefinitions.
 #[derive(Debug, Default)]
@@ -179,7 +179,7 @@ async fn empty(context: &Context, key: &ObjectKey) -> Result<(), Status> {
     let Some(entry) = snapshot.get(&own.key("", key.name())) else { return Ok(()) };
     let definition = isopod_storage::stored::try_decode::<CustomResourceDefinition>(entry)?;
     let Some(kind) = stored_kind(&definition).map(std::sync::Arc::new) else {
-        return let_go(context, key).await;
+        return remove_finalizer(context, key).await;
     };
     let prefix = kind.prefix(None);
     let (mut leaving, mut staying) = (0, Vec::new());
@@ -191,9 +191,9 @@ async fn empty(context: &Context, key: &ObjectKey) -> Result<(), Status> {
         }
     }
     if leaving == 0 && staying.is_empty() {
-        return let_go(context, key).await;
+        return remove_finalizer(context, key).await;
     }
-    for keys in staying.chunks(TOGETHER) {
+    for keys in staying.chunks(CONCURRENT_DELETES) {
         let deletions = keys.iter().map(|key| delete(context, &kind, key));
         join_all(deletions).await.into_iter().collect::<Result<(), Status>>()?;
     }
@@ -208,7 +208,7 @@ async fn delete(context: &Context, kind: &std::sync::Arc<Kind>, key: &ObjectKey)
 }
 
 /// Removes the cleanup finalizer.
-async fn let_go(context: &Context, key: &ObjectKey) -> Result<(), Status> {
+async fn remove_finalizer(context: &Context, key: &ObjectKey) -> Result<(), Status> {
     let change = objects::Change {
         kind: registry::kind_of::<CustomResourceDefinition>(),
         namespace: "",

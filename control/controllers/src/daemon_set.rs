@@ -28,7 +28,7 @@ const PODS_PER_PASS: usize = 500;
 
 /// A finished pod is retained until it is this old, so that a node that rejects pods does not cause a tight create
 /// loop.
-const ENDED_STAY: SignedDuration = SignedDuration::from_secs(15);
+const FINISHED_RETENTION: SignedDuration = SignedDuration::from_secs(15);
 
 /// One write that reconciles the DaemonSet.
 #[derive(Debug, Clone, PartialEq)]
@@ -95,13 +95,13 @@ pub(crate) fn plan(set: &DaemonSet, observed: Observed, now: Timestamp) -> Plan 
     if let Some(change) = history.change.filter(|_| !is_leaving) {
         return Plan { actions: vec![Action::Revise(change)], ..Plan::default() };
     }
-    let (sites, astray) = sites(set, spec, &observed.nodes, &claim.owned);
+    let (sites, unplaceable) = sites(set, spec, &observed.nodes, &claim.owned);
     let (status, again_after) = status::of(set, spec, &sites, &history.hash, now);
     let stays = claim.owned.iter().filter_map(|pod| stay(pod, now));
     let again_after = stays.chain(again_after).min();
     let mut actions = Vec::new();
     if !is_leaving {
-        actions = step(set, spec, &sites, astray, &history.hash, now);
+        actions = step(set, spec, &sites, unplaceable, &history.hash, now);
         if actions.is_empty() {
             actions = forget(spec, &claim.owned, &history.hash, &owned);
         }
@@ -140,11 +140,11 @@ fn sites(
     });
     let sites = sites.collect();
     // Pods bound to a deleted node are left to the pod garbage collector.
-    let astray = by_node
+    let unplaceable = by_node
         .into_values()
         .flatten()
         .filter(|pod| helpers::node_name(pod).is_none() && !helpers::is_terminating(&pod.metadata));
-    (sites, astray.cloned().collect())
+    (sites, unplaceable.cloned().collect())
 }
 
 /// Creates missing pods and deletes surplus ones; if there are neither, replaces outdated pods.
@@ -152,18 +152,18 @@ fn step(
     set: &DaemonSet,
     spec: &DaemonSetSpec,
     sites: &[NodePods],
-    astray: Vec<Arc<Pod>>,
+    unplaceable: Vec<Arc<Pod>>,
     hash: &str,
     now: Timestamp,
 ) -> Vec<Action> {
-    let mut change = rollout::Change { created: Vec::new(), deleted: astray };
+    let mut change = rollout::Change { created: Vec::new(), deleted: unplaceable };
     let surges = rollout::surge(spec, sites) > 0;
     for site in sites {
         match site.fit {
-            Fit::Suits => settle(site, hash, surges, now, &mut change),
+            Fit::Eligible => settle(site, hash, surges, now, &mut change),
             // The node gets no new pod, but an existing one may stay.
-            Fit::Repels => {}
-            Fit::Refuses => change.deleted.extend(site.pods.iter().cloned()),
+            Fit::NoNewPods => {}
+            Fit::Ineligible => change.deleted.extend(site.pods.iter().cloned()),
         }
     }
     if change.created.is_empty() && change.deleted.is_empty() {
@@ -186,7 +186,7 @@ fn step(
 fn stay(pod: &Pod, now: Timestamp) -> Option<Duration> {
     let created = pod.metadata.creation_timestamp.as_ref().filter(|_| helpers::is_finished(pod))?;
     let age = now.duration_since(created.0).max(SignedDuration::ZERO);
-    Duration::try_from(ENDED_STAY - age).ok().filter(|left| !left.is_zero())
+    Duration::try_from(FINISHED_RETENTION - age).ok().filter(|left| !left.is_zero())
 }
 
 /// One pod per node: during a rollout with surge one of the old and one of the new version.

@@ -106,7 +106,7 @@ fn advance(rollout: &mut Rollout, unfinished_pods: &HashMap<String, usize>) -> P
         return Pass::Hold;
     }
     if rollout.limits.rolling {
-        rollout.member_store();
+        rollout.roll();
     } else {
         let old = rollout.old.iter().filter_map(|set| set.stored().metadata.uid.as_ref());
         let unfinished = old.filter_map(|uid| unfinished_pods.get(uid)).sum();

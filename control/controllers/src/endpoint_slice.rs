@@ -46,7 +46,7 @@ pub(crate) enum Action {
 
 /// The slices that have to change so that they list exactly the Service's pods.
 pub(crate) fn plan(service: &Service, observed: &Observed) -> Vec<Action> {
-    if !is_kept(service) {
+    if !is_managed(service) {
         return Vec::new();
     }
     let wanted = desired::groups(service, &observed.pods, &observed.zones);
@@ -59,7 +59,7 @@ pub(crate) fn plan(service: &Service, observed: &Observed) -> Vec<Action> {
 }
 
 /// True for a Service whose slices are derived from its selector. Without a selector, the user manages them.
-pub(crate) fn is_kept(service: &Service) -> bool {
+pub(crate) fn is_managed(service: &Service) -> bool {
     let Some(spec) = &service.spec else { return false };
     spec.type_.as_deref() != Some("ExternalName")
         && spec.selector.as_ref().is_some_and(|pairs| !pairs.is_empty())

@@ -13,14 +13,14 @@ use k8s_openapi::api::core::v1::Event;
 use tokio_util::sync::CancellationToken;
 
 /// How long an Event is retained, as in Kubernetes.
-const KEPT: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_secs(3600);
 /// Approximate limit on the number of Events (twenty megabytes). Normal ones are deleted before warnings, old before
 /// new.
-const KEPT_MAX: usize = 20_000;
+const EVENTS_MAX: usize = 20_000;
 /// Interval between scans for expired Events.
 const PERIOD: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent deletions.
-const TOGETHER: usize = 256;
+const CONCURRENT_DELETES: usize = 256;
 
 /// The fields of an Event that expiry depends on.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,8 +46,8 @@ pub async fn run(objects: Objects, shutdown: CancellationToken) {
 
 /// Deletes the Events that have expired at `now`, and those over the limit.
 pub(crate) async fn expire(objects: &Objects, now: Timestamp) {
-    let surplus = surplus(told(&objects.store().snapshot()), KEPT_MAX, now);
-    for events in surplus.chunks(TOGETHER) {
+    let surplus = surplus(summaries(&objects.store().snapshot()), EVENTS_MAX, now);
+    for events in surplus.chunks(CONCURRENT_DELETES) {
         let deletions = events.iter().map(|event| async {
             let resource_version = Some(event.written.0.to_string());
             let options = DeleteOptions { resource_version, ..DeleteOptions::default() };
@@ -60,28 +60,28 @@ pub(crate) async fn expire(objects: &Objects, now: Timestamp) {
 
 /// Summarizes all Events. They are decoded one by one, because decoded together they would take several times their
 /// stored size.
-fn told(snapshot: &Snapshot) -> Vec<EventSummary> {
+fn summaries(snapshot: &Snapshot) -> Vec<EventSummary> {
     let prefix = registry::kind_of::<Event>().prefix(None);
     let length = prefix.len();
     let events = snapshot.range(&KeyRange::prefix(prefix));
-    let told = events.filter_map(|(key, entry)| {
+    let summaries = events.filter_map(|(key, entry)| {
         let event = try_decode::<Event>(entry).ok()?;
         let key = ObjectKey::from_store(&key[length..])?;
         let is_warning = event.type_.as_deref() == Some("Warning");
         Some(EventSummary { is_warning, at: last_happened(&event), key, written: entry.modified })
     });
-    told.collect()
+    summaries.collect()
 }
 
 /// The Events to delete so that at most `most` remain, none of them expired.
-fn surplus(mut told: Vec<EventSummary>, most: usize, now: Timestamp) -> Vec<EventSummary> {
+fn surplus(mut summaries: Vec<EventSummary>, most: usize, now: Timestamp) -> Vec<EventSummary> {
     let is_old = |event: &mut EventSummary| {
-        event.at.is_some_and(|at| helpers::remaining(&helpers::stamp(at), KEPT, now).is_none())
+        event.at.is_some_and(|at| helpers::remaining(&helpers::stamp(at), RETENTION, now).is_none())
     };
-    let mut surplus: Vec<EventSummary> = told.extract_if(.., is_old).collect();
-    if let Some(more) = told.len().checked_sub(most).filter(|more| *more > 0) {
-        told.sort_unstable();
-        surplus.extend(told.drain(..more));
+    let mut surplus: Vec<EventSummary> = summaries.extract_if(.., is_old).collect();
+    if let Some(more) = summaries.len().checked_sub(most).filter(|more| *more > 0) {
+        summaries.sort_unstable();
+        surplus.extend(summaries.drain(..more));
     }
     surplus
 }
@@ -103,7 +103,7 @@ mod tests {
         Timestamp::from_second(second).unwrap()
     }
 
-    fn told(name: &str, is_warning: bool, second: i64) -> EventSummary {
+    fn summary(name: &str, is_warning: bool, second: i64) -> EventSummary {
         EventSummary {
             is_warning,
             at: Some(at(second)),
@@ -125,17 +125,17 @@ mod tests {
         event.last_timestamp = Some(helpers::stamp(at(1800)));
         assert_eq!(last_happened(&event), Some(at(1800)));
 
-        let events = || vec![told("old", true, 0), told("young", false, 1800)];
+        let events = || vec![summary("old", true, 0), summary("young", false, 1800)];
         assert_eq!(names(&surplus(events(), 10, at(3599))), [""; 0]);
         assert_eq!(names(&surplus(events(), 10, at(3600))), ["old"]);
         assert_eq!(names(&surplus(events(), 10, at(5400))), ["old", "young"]);
-        let timeless = EventSummary { at: None, ..told("a", true, 0) };
+        let timeless = EventSummary { at: None, ..summary("a", true, 0) };
         assert_eq!(names(&surplus(vec![timeless], 10, at(9999))), [""; 0], "nothing is known of its age");
     }
 
     #[test]
     fn of_too_many_events_the_oldest_ordinary_ones_go_first() {
-        let events = vec![told("warning", true, 1), told("new", false, 3), told("old", false, 2)];
+        let events = vec![summary("warning", true, 1), summary("new", false, 3), summary("old", false, 2)];
         assert_eq!(names(&surplus(events.clone(), 3, at(10))), [""; 0]);
         assert_eq!(names(&surplus(events.clone(), 2, at(10))), ["old"]);
         assert_eq!(names(&surplus(events, 0, at(10))), ["old", "new", "warning"]);

@@ -204,10 +204,10 @@ impl<'a> Evaluation<'a> {
                 let unable = format!("the HPA was unable to compute the replica count: {message}");
                 self.set(ACTIVE, "False", reason, &unable);
                 let (bad, all) = (failures.len(), metrics.len());
-                let told = format!(
+                let event_message = format!(
                     "invalid metrics ({bad} invalid out of {all}), first error is: failed to get {metric} metric value: {message}"
                 );
-                self.events.push((Level::Warning, "FailedComputeMetricsReplicas", told));
+                self.events.push((Level::Warning, "FailedComputeMetricsReplicas", event_message));
             }
         }
         known
@@ -238,8 +238,8 @@ impl<'a> Evaluation<'a> {
             history.scaled(self.now, to - self.current);
             let message = format!("the HPA controller was able to update the target scale to {to}");
             self.able("True", "SucceededRescale", &message);
-            let told = format!("New size: {to}; reason: {reason}");
-            self.events.push((Level::Normal, "SuccessfulRescale", told));
+            let event_message = format!("New size: {to}; reason: {reason}");
+            self.events.push((Level::Normal, "SuccessfulRescale", event_message));
         }
         let stored = self.autoscaler.status.as_ref();
         let last_scale_time = match rescale {

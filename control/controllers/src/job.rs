@@ -81,7 +81,7 @@ pub(crate) fn plan(job: &Job, pods: Vec<Arc<Pod>>, known: &Streak, now: Timestam
     let Some(spec) = &job.spec else { return Plan::default() };
     if spec.managed_by.as_deref().is_some_and(|manager| manager != OWN_CONTROLLER) {
         // An external controller manages the pods and status, but the TTL still applies.
-        return after_the_end(job, spec, &[], now);
+        return clean_up(job, spec, &[], now);
     }
     let nothing = LabelSelector::default();
     let claim = ownership::sort(&job.metadata, spec.selector.as_ref().unwrap_or(&nothing), pods);
@@ -91,7 +91,7 @@ pub(crate) fn plan(job: &Job, pods: Vec<Arc<Pod>>, known: &Streak, now: Timestam
         return Plan { actions: adopted.chain(released).collect(), ..Plan::default() };
     }
     if is_finished(job) {
-        return after_the_end(job, spec, &claim.owned, now);
+        return clean_up(job, spec, &claim.owned, now);
     }
     let tally = Tally::of(job, spec, &claim.owned);
     let streak = known.with(&tally.ended, now);
@@ -100,7 +100,7 @@ pub(crate) fn plan(job: &Job, pods: Vec<Arc<Pod>>, known: &Streak, now: Timestam
 }
 
 /// Removes the remaining pod finalizers, and deletes the Job when its TTL has expired.
-fn after_the_end(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
+fn clean_up(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     let held = pods.iter().filter(|pod| is_tracked(pod)).cloned();
     let mut plan = Plan { actions: held.map(|pod| Action::Untrack { pod }).collect(), ..Plan::default() };
     if let Some(ended) = status::ended_at(job).filter(|_| !helpers::is_terminating(&job.metadata))

@@ -33,12 +33,12 @@ pub(crate) struct LoadBalancers {
     /// Used to read the member records.
     store: Store,
     /// The Events already recorded, by Service UID and message, so that each is recorded once.
-    told: HashSet<(String, String)>,
+    reported: HashSet<(String, String)>,
 }
 
 impl LoadBalancers {
     pub(crate) fn new(store: Store) -> Self {
-        Self { store, told: HashSet::new() }
+        Self { store, reported: HashSet::new() }
     }
 }
 
@@ -220,21 +220,21 @@ impl Controller for LoadBalancers {
         let services: Vec<&Service> = view.services.iter().map(|(_, service)| &**service).collect();
         let nodes: Vec<&Node> = view.nodes.iter().map(|(_, node)| &**node).collect();
         if services.iter().all(|service| balancer::of(service) == Balancer::NotOurs) {
-            self.told.clear();
+            self.reported.clear();
             return Planned::nothing();
         }
         let pods: Vec<&Pod> = view.pods.iter().map(|(_, pod)| &**pod).collect();
         let members: Vec<Record> =
             MemberStore::of(&self.store).all(&self.store.snapshot()).into_values().collect();
         let Plan { changed, pending } = plan(&services, &nodes, &pods, &members);
-        let (told, mut news) = (std::mem::take(&mut self.told), Vec::new());
+        let (reported, mut news) = (std::mem::take(&mut self.reported), Vec::new());
         for (service, message) in pending {
             let said = (helpers::uid(&service.metadata).to_owned(), message.clone());
-            if !told.contains(&said) {
+            if !reported.contains(&said) {
                 let (about, level, reason) = (reference(service), Level::Warning, "SyncLoadBalancerFailed");
                 news.push(Occurrence { component: Self::NAME, about, level, reason, message });
             }
-            self.told.insert(said);
+            self.reported.insert(said);
         }
         let is_met = changed.is_empty() && news.is_empty();
         Planned { plan: (!is_met).then_some(Task { changed, news }), again_after: None }

@@ -67,7 +67,7 @@ impl Controller for NamespaceDefaults {
     async fn apply(context: Context, check: Check) -> Result<(), Status> {
         let checked = async {
             keep_managed_fields(&context, &check.namespace).await?;
-            keep_root_ca(&context, &check).await
+            ensure_root_ca(&context, &check).await
         };
         match checked.await {
             Err(status) if outcome::is_namespace_going(&status) || outcome::is_taken(&status) => Ok(()),
@@ -88,7 +88,7 @@ async fn keep_managed_fields(context: &Context, namespace: &str) -> Result<(), S
     context.objects.create(account).await.map(drop)
 }
 
-async fn keep_root_ca(context: &Context, check: &Check) -> Result<(), Status> {
+async fn ensure_root_ca(context: &Context, check: &Check) -> Result<(), Status> {
     let data = Some([(ROOT_CA_KEY.to_owned(), check.root_ca_pem.to_string())].into());
     match context.objects.get::<ConfigMap>(&check.namespace, ROOT_CA).await? {
         Some(stored) if stored.data == data => Ok(()),

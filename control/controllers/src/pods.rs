@@ -68,7 +68,7 @@ impl<'a> PodControl<'a> {
     }
 
     /// Records an Event on the object.
-    pub(crate) fn tell(&self, level: Level, reason: &'static str, message: String) {
+    pub(crate) fn record_event(&self, level: Level, reason: &'static str, message: String) {
         let (component, about) = (self.component, self.about.clone());
         self.context.recorder.record(Occurrence { component, about, level, reason, message });
     }
@@ -106,7 +106,7 @@ impl<'a> PodControl<'a> {
                 match created {
                     Ok(pod) => {
                         let message = format!("Created pod: {}", helpers::name(&pod.metadata));
-                        self.tell(Level::Normal, "SuccessfulCreate", message);
+                        self.record_event(Level::Normal, "SuccessfulCreate", message);
                     }
                     Err(status) if outcome::is_taken(&status) => refused = Some(status),
                     Err(status) => failure = Some(status),
@@ -122,7 +122,7 @@ impl<'a> PodControl<'a> {
             }
         }
         let Some(status) = refused else { return Ok(()) };
-        self.tell(Level::Warning, "FailedCreate", format!("Error creating: {status}"));
+        self.record_event(Level::Warning, "FailedCreate", format!("Error creating: {status}"));
         Err(status)
     }
 
@@ -134,14 +134,14 @@ impl<'a> PodControl<'a> {
             let (namespace, name) = (helpers::namespace(meta), helpers::name(meta));
             let deleted = self.context.objects.delete::<Pod>(namespace, name, &options).await;
             if deleted.is_ok() {
-                self.tell(Level::Normal, "SuccessfulDelete", format!("Deleted pod: {name}"));
+                self.record_event(Level::Normal, "SuccessfulDelete", format!("Deleted pod: {name}"));
             }
             outcome::settled(deleted)
         });
         match join_all(deletions).await.into_iter().find_map(Result::err) {
             None => Ok(()),
             Some(status) => {
-                self.tell(Level::Warning, "FailedDelete", format!("Error deleting: {status}"));
+                self.record_event(Level::Warning, "FailedDelete", format!("Error deleting: {status}"));
                 Err(status)
             }
         }

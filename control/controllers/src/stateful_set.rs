@@ -161,7 +161,7 @@ fn step(set: &StatefulSet, spec: &StatefulSetSpec, members: &Members, versions: 
             Some(_) => {}
         }
         let has_step = !created.is_empty() || !deleted.is_empty();
-        if is_ordered && (has_step || slot.health != Health::Well) {
+        if is_ordered && (has_step || slot.health != Health::Healthy) {
             return actions(created, deleted);
         }
     }
@@ -198,19 +198,19 @@ fn outdated(spec: &StatefulSetSpec, members: &Members, update: &str) -> Vec<Arc<
     let mut left = most.map_or(1, |most| helpers::part_of(most, members.wanted).max(1));
     // Pods with lower ordinals may be unavailable already.
     let mut spare =
-        left.saturating_sub(members.slots.iter().filter(|slot| slot.health != Health::Well).count());
+        left.saturating_sub(members.slots.iter().filter(|slot| slot.health != Health::Healthy).count());
     let mut outdated = Vec::new();
     for slot in members.slots.iter().skip(partition).rev() {
         let Some(pod) = slot.pod.as_ref().filter(|_| left > 0) else { break };
         let is_old = helpers::label(&pod.metadata, revisions::REVISION_LABEL) != Some(update);
         if is_old && !helpers::is_terminating(&pod.metadata) {
-            if slot.health == Health::Well {
+            if slot.health == Health::Healthy {
                 let Some(fewer) = spare.checked_sub(1) else { continue };
                 spare = fewer;
             }
             outdated.push(pod.clone());
             left -= 1;
-        } else if slot.health != Health::Well {
+        } else if slot.health != Health::Healthy {
             left -= 1;
         }
     }

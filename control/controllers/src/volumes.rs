@@ -33,7 +33,7 @@ fn is_ours(volume: &PersistentVolume) -> bool {
 }
 
 /// The node that holds one of our volumes.
-fn home_of(volume: &PersistentVolume) -> Option<&str> {
+fn node_of(volume: &PersistentVolume) -> Option<&str> {
     let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
     let expressions =
         required.node_selector_terms.iter().flat_map(|term| term.match_expressions.iter().flatten());

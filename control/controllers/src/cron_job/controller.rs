@@ -67,7 +67,7 @@ impl Controller for CronJobController {
     async fn apply(context: Context, Task { cron_job, plan }: Task) -> Result<(), Status> {
         let control = PodControl::of(&context, Self::NAME, &*cron_job);
         for what in plan.happened {
-            control.tell(what.level, what.reason, what.message);
+            control.record_event(what.level, what.reason, what.message);
         }
         for action in plan.actions {
             match action {
@@ -87,13 +87,13 @@ async fn create(context: &Context, control: &PodControl<'_>, job: Job) -> Result
     let name = helpers::name(&job.metadata).to_owned();
     match context.objects.create(job).await {
         Ok(_) => {
-            control.tell(Level::Normal, "SuccessfulCreate", format!("Created job {name}"));
+            control.record_event(Level::Normal, "SuccessfulCreate", format!("Created job {name}"));
             Ok(())
         }
         // A Job with this name exists, created by another client or by us a moment ago, so this run is covered.
         Err(status) if outcome::is_taken(&status) || outcome::is_namespace_going(&status) => Ok(()),
         Err(status) => {
-            control.tell(Level::Warning, "FailedCreate", format!("Error creating job: {status}"));
+            control.record_event(Level::Warning, "FailedCreate", format!("Error creating job: {status}"));
             Err(status)
         }
     }
@@ -109,7 +109,7 @@ async fn delete(context: &Context, control: &PodControl<'_>, job: &Job) -> Resul
     let (namespace, name) = (helpers::namespace(&job.metadata), helpers::name(&job.metadata));
     let deleted = context.objects.delete::<Job>(namespace, name, &options).await;
     if deleted.is_ok() {
-        control.tell(Level::Normal, "SuccessfulDelete", format!("Deleted job {name}"));
+        control.record_event(Level::Normal, "SuccessfulDelete", format!("Deleted job {name}"));
     }
     outcome::settled(deleted)
 }

@@ -28,7 +28,7 @@ struct World {
     jobs: Vec<Arc<Job>>,
     created: usize,
     now: i64,
-    told: Vec<&'static str>,
+    events: Vec<&'static str>,
     missed: Option<Timestamp>,
 }
 
@@ -49,7 +49,7 @@ fn every_minute(change: impl FnOnce(&mut CronJobSpec)) -> World {
         ..ObjectMeta::default()
     };
     let cron_job = CronJob { metadata, spec, status: Some(CronJobStatus::default()) };
-    World { cron_job, jobs: Vec::new(), created: 0, now: CREATED, told: Vec::new(), missed: None }
+    World { cron_job, jobs: Vec::new(), created: 0, now: CREATED, events: Vec::new(), missed: None }
 }
 
 impl World {
@@ -62,7 +62,7 @@ impl World {
         self.now += seconds;
         for _ in 0..10 {
             let plan = self.plan();
-            self.told.extend(plan.happened.iter().map(|what| what.reason));
+            self.events.extend(plan.happened.iter().map(|what| what.reason));
             self.missed = plan.missed;
             if plan.actions.is_empty() && plan.status.is_none() {
                 return plan.again_after;
@@ -129,7 +129,7 @@ fn a_job_is_made_at_each_time_and_named_after_its_minute() {
 fn a_schedule_that_never_matches_is_reported() {
     let mut world = every_minute(|spec| spec.schedule = "0 0 30 2 *".into());
     assert_eq!(world.pass(0), None);
-    assert_eq!(world.told, ["InvalidSchedule"]);
+    assert_eq!(world.events, ["InvalidSchedule"]);
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn the_periods_of_every_count_from_the_creation_and_then_from_the_last_run() {
     assert_eq!(world.names(), ["report-29453765"]);
     world.pass(350);
     assert_eq!(world.names().len(), 1, "too late for the second");
-    assert!(world.told.contains(&"MissSchedule"));
+    assert!(world.events.contains(&"MissSchedule"));
     assert_eq!(world.pass(240), Some(Duration::from_secs(300)));
     assert_eq!(world.names(), ["report-29453765", "report-29453775"]);
 }
@@ -161,19 +161,19 @@ fn missed_times_are_made_up_for_by_one_job_unless_it_is_too_late() {
     }
     let mut world = every_minute(|_| {});
     world.pass(101 * 60);
-    assert_eq!((world.names().len(), world.told[0]), (1, "TooManyMissedTimes"));
+    assert_eq!((world.names().len(), world.events[0]), (1, "TooManyMissedTimes"));
 }
 
 #[test]
-fn a_start_that_comes_too_late_is_told_of_once() {
+fn a_missed_start_is_reported_once() {
     let mut world = every_minute(|spec| spec.starting_deadline_seconds = Some(5));
     world.now += 40;
-    let told = world.plan().happened.remove(0);
-    assert_eq!((told.level, told.reason), (Level::Warning, "MissSchedule"));
-    assert_eq!(told.message, "Missed scheduled time to start a job: Thu, 01 Jan 2026 00:01:00 +0000");
+    let event = world.plan().happened.remove(0);
+    assert_eq!((event.level, event.reason), (Level::Warning, "MissSchedule"));
+    assert_eq!(event.message, "Missed scheduled time to start a job: Thu, 01 Jan 2026 00:01:00 +0000");
     for (seconds, times) in [(0, 1), (10, 1), (60, 2)] {
         world.pass(seconds);
-        assert_eq!(world.told, vec!["MissSchedule"; times], "{seconds} s later");
+        assert_eq!(world.events, vec!["MissSchedule"; times], "{seconds} s later");
     }
 }
 
@@ -196,7 +196,7 @@ fn jobs_are_due_by_the_clock_of_the_zone() {
 
 #[test]
 fn a_job_that_still_runs_is_joined_waited_for_or_replaced() {
-    for (policy, names, told) in [
+    for (policy, names, first_event) in [
         ("Allow", &["report-29453761", "report-29453762"][..], None),
         ("Forbid", &["report-29453761"], Some("JobAlreadyActive")),
         ("Replace", &["report-29453762"], None),
@@ -204,7 +204,7 @@ fn a_job_that_still_runs_is_joined_waited_for_or_replaced() {
         let mut world = every_minute(|spec| spec.concurrency_policy = Some(policy.into()));
         world.pass(31);
         world.pass(60);
-        assert_eq!((world.names(), world.told.first().copied()), (names.to_vec(), told), "{policy}");
+        assert_eq!((world.names(), world.events.first().copied()), (names.to_vec(), first_event), "{policy}");
     }
     let mut world = every_minute(|spec| spec.concurrency_policy = Some("Forbid".into()));
     world.pass(31);
@@ -228,7 +228,7 @@ fn a_few_finished_jobs_are_remembered() {
     }
     let ended = |condition| world.jobs.iter().filter(|job| super::holds(job, condition)).count();
     assert_eq!((ended("Complete"), ended("Failed"), world.active()), (3, 1, 1));
-    assert!(world.told.contains(&"SawCompletedJob"));
+    assert!(world.events.contains(&"SawCompletedJob"));
     assert!(world.cron_job.status.as_ref().unwrap().last_successful_time.is_some());
 }
 

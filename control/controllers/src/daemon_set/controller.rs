@@ -66,7 +66,7 @@ impl Controller for DaemonSetController {
     }
 
     async fn apply(context: Context, Task { set, plan }: Task) -> Result<(), Status> {
-        let done = carry_out(&context, &set, plan.actions).await;
+        let done = execute(&context, &set, plan.actions).await;
         if let Some(status) = if done.is_ok() { plan.status } else { plan.if_failed } {
             let set = DaemonSet { status: Some(status), ..(*set).clone() };
             context.objects.update_status(&set).await?;
@@ -75,7 +75,7 @@ impl Controller for DaemonSetController {
     }
 }
 
-async fn carry_out(context: &Context, set: &DaemonSet, actions: Vec<Action>) -> Result<(), Status> {
+async fn execute(context: &Context, set: &DaemonSet, actions: Vec<Action>) -> Result<(), Status> {
     let control = PodControl::of(context, DaemonSetController::NAME, set);
     for action in actions {
         match action {

@@ -15,11 +15,11 @@ use crate::revisions::REVISION_LABEL;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fit {
     /// The node should run a pod.
-    Suits,
+    Eligible,
     /// The node gets no new pod, but keeps an existing one.
-    Repels,
+    NoNewPods,
     /// The node must not run a pod.
-    Refuses,
+    Ineligible,
 }
 
 /// Node condition taints that every DaemonSet pod tolerates, as (key, effect).
@@ -42,16 +42,16 @@ pub(super) fn fit(spec: &DaemonSetSpec, model: &Pod, node: &Node) -> Fit {
     let named = asked.spec.as_mut().and_then(|spec| spec.node_name.take()).filter(|name| !name.is_empty());
     let is_selected = asked.spec.as_ref().is_none_or(|spec| affinity::selects(spec, node));
     if named.is_some_and(|name| name != helpers::name(&node.metadata)) || !is_selected {
-        return Fit::Refuses;
+        return Fit::Ineligible;
     }
     let tolerations = model.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     let untolerated =
         |effect| taints.iter().any(|own| own.effect == effect && !is_tolerated(own, tolerations));
     match (untolerated("NoExecute"), untolerated("NoSchedule")) {
-        (true, _) => Fit::Refuses,
-        (false, true) => Fit::Repels,
-        (false, false) => Fit::Suits,
+        (true, _) => Fit::Ineligible,
+        (false, true) => Fit::NoNewPods,
+        (false, false) => Fit::Eligible,
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) fn surge(spec: &DaemonSetSpec, sites: &[NodePods]) -> usize {
 }
 
 fn wanted(sites: &[NodePods]) -> usize {
-    sites.iter().filter(|site| site.fit == Fit::Suits).count()
+    sites.iter().filter(|site| site.fit == Fit::Eligible).count()
 }
 
 /// `None` for the `OnDelete` strategy.
@@ -42,7 +42,7 @@ fn rolling(spec: &DaemonSetSpec) -> Option<&RollingUpdateDaemonSet> {
 /// Chooses the next pods to replace. Called only when every node has one or two pods.
 pub(super) fn change(spec: &DaemonSetSpec, sites: &[NodePods], hash: &str, now: Timestamp) -> Change {
     let Some(rolling) = rolling(spec) else { return Change::default() };
-    let sites_wanted: Vec<&NodePods> = sites.iter().filter(|site| site.fit == Fit::Suits).collect();
+    let sites_wanted: Vec<&NodePods> = sites.iter().filter(|site| site.fit == Fit::Eligible).collect();
     let surge = surge(spec, sites);
     if surge > 0 {
         return with_surge(spec, &sites_wanted, hash, surge, now);

@@ -21,9 +21,9 @@ pub(super) fn of(
     let (mut scheduled, mut misscheduled, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0);
     let mut again_after = None;
     let min_ready = helpers::seconds(spec.min_ready_seconds);
-    let wanted = sites.iter().filter(|site| site.fit == Fit::Suits).count();
+    let wanted = sites.iter().filter(|site| site.fit == Fit::Eligible).count();
     for site in sites {
-        if site.fit != Fit::Suits {
+        if site.fit != Fit::Eligible {
             misscheduled += usize::from(!site.pods.is_empty());
             continue;
         }

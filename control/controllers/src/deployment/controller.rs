@@ -58,7 +58,7 @@ impl Controller for DeploymentController {
     async fn apply(context: Context, job: Job) -> Result<(), Status> {
         let mut deployment = (*job.deployment).clone();
         for action in job.plan.actions {
-            carry_out(&context, &mut deployment, action).await?;
+            execute(&context, &mut deployment, action).await?;
         }
         if let Some(status) = job.plan.status {
             deployment.status = Some(status);
@@ -97,7 +97,7 @@ fn unfinished_pods(set: &ReplicaSet, view: &View) -> (String, usize) {
     (uid.to_owned(), pods.count())
 }
 
-async fn carry_out(context: &Context, deployment: &mut Deployment, action: Action) -> Result<(), Status> {
+async fn execute(context: &Context, deployment: &mut Deployment, action: Action) -> Result<(), Status> {
     match action {
         Action::Adopt { replica_set } => {
             let mut set = (*replica_set).clone();
@@ -161,7 +161,7 @@ async fn create(context: &Context, deployment: &mut Deployment, set: ReplicaSet)
         }
         Err(status) => {
             let message = format!("Failed to create new replica set \"{name}\": {status}");
-            tell(context, deployment, Level::Warning, status::reason::CREATE_ERROR, message.clone());
+            record_event(context, deployment, Level::Warning, status::reason::CREATE_ERROR, message.clone());
             deployment.status = Some(status::failed_to_create(deployment, message, Timestamp::now()));
             context.objects.update_status(deployment).await?;
             Err(status)
@@ -188,10 +188,16 @@ fn report_resize(context: &Context, deployment: &Deployment, set: &ReplicaSet, R
     let direction = if to > from { "up" } else { "down" };
     let name = helpers::name(&set.metadata);
     let message = format!("Scaled {direction} replica set {name} from {from} to {to}");
-    tell(context, deployment, Level::Normal, "ScalingReplicaSet", message);
+    record_event(context, deployment, Level::Normal, "ScalingReplicaSet", message);
 }
 
-fn tell(context: &Context, deployment: &Deployment, level: Level, reason: &'static str, message: String) {
+fn record_event(
+    context: &Context,
+    deployment: &Deployment,
+    level: Level,
+    reason: &'static str,
+    message: String,
+) {
     let component = DeploymentController::NAME;
     context.recorder.record(Occurrence { component, about: reference(deployment), level, reason, message });
 }

@@ -138,7 +138,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// One step of a rolling update.
-    pub(super) fn member_store(&mut self) {
+    pub(super) fn roll(&mut self) {
         if self.new.is_none() {
             self.create_new();
         } else if !self.grow_new() {

@@ -294,7 +294,7 @@ fn a_paused_deployment_scales_but_does_not_roll() {
 }
 
 #[test]
-fn until_pods_come_the_condition_tells_what_was_found_or_resumed() {
+fn until_pods_start_the_condition_reports_found_or_resumed() {
     let mut world = world(1);
     world.apply(world.plan());
     world.deployment.status = None;
@@ -305,8 +305,8 @@ fn until_pods_come_the_condition_tells_what_was_found_or_resumed() {
     ] {
         world.spec().paused = Some(paused);
         let plan = world.plan();
-        let told = world.describe(&plan);
-        assert!(told.contains(expected), "{expected}: {told}");
+        let description = world.describe(&plan);
+        assert!(description.contains(expected), "{expected}: {description}");
         world.apply(plan);
     }
 }

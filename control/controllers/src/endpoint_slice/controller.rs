@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use super::{Action, MANAGED_BY, MANAGER, Observed, is_kept, plan};
+use super::{Action, MANAGED_BY, MANAGER, Observed, is_managed, plan};
 use crate::pods::PodControl;
 
 /// Label of a node with its zone.
@@ -50,7 +50,7 @@ impl Controller for EndpointSliceController {
     }
 
     fn plan(&mut self, key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Self::Plan> {
-        let Some(service) = view.services.get(key).filter(|service| is_kept(service)) else {
+        let Some(service) = view.services.get(key).filter(|service| is_managed(service)) else {
             return Planned::nothing();
         };
         let pods = pods_of(service, view);
@@ -68,7 +68,7 @@ impl Controller for EndpointSliceController {
                 let key = ObjectKey::of(&service.metadata);
                 let message = format!("Error updating Endpoint Slices for Service {key}: {status}");
                 let control = PodControl::of(&context, Self::NAME, &*service);
-                control.tell(Level::Warning, "FailedToUpdateEndpointSlices", message);
+                control.record_event(Level::Warning, "FailedToUpdateEndpointSlices", message);
             }
         })
     }

@@ -140,8 +140,8 @@ fn describe(slice: &EndpointSlice) -> String {
 
 fn check(service: &Service, pods: Vec<Pod>, expected: Expect) {
     let slices = slices(service, pods.into_iter().map(Arc::new).collect());
-    let told: Vec<String> = slices.iter().map(|slice| describe(slice)).collect();
-    expected.assert_eq(&told.join("\n"));
+    let descriptions: Vec<String> = slices.iter().map(|slice| describe(slice)).collect();
+    expected.assert_eq(&descriptions.join("\n"));
 }
 
 #[test]

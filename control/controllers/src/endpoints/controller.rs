@@ -12,7 +12,7 @@ use jiff::Timestamp;
 
 use super::{Action, plan};
 use crate::endpoint_slice::controller::{pods_of, wake_services};
-use crate::endpoint_slice::{desired, is_kept};
+use crate::endpoint_slice::{desired, is_managed};
 
 /// Reconciles the Endpoints of Services.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Controller for EndpointsController {
     }
 
     fn plan(&mut self, key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Action> {
-        let service = view.services.get(key).filter(|service| is_kept(service));
+        let service = view.services.get(key).filter(|service| is_managed(service));
         let stored = view.endpoints.get(key);
         // A terminating Service may be waiting for its Endpoints to be deleted.
         let Some(service) =

@@ -82,7 +82,7 @@ impl Controller for AutoscalingController {
 
     async fn apply(context: Context, task: Task) -> Result<(), Status> {
         let autoscaler = task.autoscaler.as_ref();
-        let (status, events) = task.look_after(&context).await;
+        let (status, events) = task.evaluate(&context).await;
         for (level, reason, message) in events {
             let about = reference(autoscaler);
             context.recorder.record(Occurrence { component: Self::NAME, about, level, reason, message });
@@ -90,8 +90,8 @@ impl Controller for AutoscalingController {
         if autoscaler.status.as_ref() == Some(&status) {
             return Ok(());
         }
-        let told = HorizontalPodAutoscaler { status: Some(status), ..autoscaler.clone() };
-        context.objects.update_status(&told).await.map(drop)
+        let updated = HorizontalPodAutoscaler { status: Some(status), ..autoscaler.clone() };
+        context.objects.update_status(&updated).await.map(drop)
     }
 }
 
@@ -103,10 +103,10 @@ struct Scale {
 }
 
 impl Task {
-    async fn look_after(&self, context: &Context) -> (HorizontalPodAutoscalerStatus, Vec<ScaleEvent>) {
+    async fn evaluate(&self, context: &Context) -> (HorizontalPodAutoscalerStatus, Vec<ScaleEvent>) {
         let failed = |(reason, message)| {
-            let (status, told) = unable(&self.autoscaler, reason, message, Timestamp::now());
-            (status, vec![told])
+            let (status, event) = unable(&self.autoscaler, reason, message, Timestamp::now());
+            (status, vec![event])
         };
         let scale = match self.scale(context) {
             Ok(scale) => scale,

@@ -295,7 +295,7 @@ fn follow(
         used.extend(pods.missing.iter().map(|name| (*name, 0)));
     } else if ratio < 1.0 {
         for name in &pods.missing {
-            used.insert(name, measure.at_least_wanted(name, observed)?);
+            used.insert(name, measure.assumed_usage(name, observed)?);
         }
     }
     if counts_unready {
@@ -314,7 +314,7 @@ fn follow(
 
 impl Measure<'_> {
     /// The usage assumed for a pod without metrics when scaling down.
-    fn at_least_wanted(&self, pod: &str, observed: &Observed) -> Result<i64, String> {
+    fn assumed_usage(&self, pod: &str, observed: &Observed) -> Result<i64, String> {
         match self.target.average_utilization {
             Some(percent) => {
                 let asked = self.requests(observed)?.get(pod).copied().unwrap_or(0);

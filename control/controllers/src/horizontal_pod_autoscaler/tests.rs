@@ -63,7 +63,7 @@ fn observed(used: &[Option<i64>], now: Timestamp) -> Observed {
 }
 
 /// The conditions as `type=status reason`, then the scaling decision and the Events.
-fn told(plan: &Plan) -> String {
+fn describe(plan: &Plan) -> String {
     let mut lines = Vec::new();
     for own in plan.status.conditions.iter().flatten() {
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
@@ -75,7 +75,7 @@ fn told(plan: &Plan) -> String {
 
 fn check(autoscaler: &HorizontalPodAutoscaler, observed: &Observed, want: Expect) -> Plan {
     let plan = plan(autoscaler, observed, &History::default(), at(BEGIN));
-    want.assert_eq(&told(&plan));
+    want.assert_eq(&describe(&plan));
     plan
 }
 
@@ -163,7 +163,7 @@ fn each_direction_may_have_a_tolerance_of_its_own() {
 }
 
 #[test]
-fn what_is_done_is_told_in_upstreams_words() {
+fn scaling_is_reported_in_upstream_wording() {
     let now = at(BEGIN);
     let plan = check(
         &by_cpu(50),
@@ -219,7 +219,7 @@ fn what_is_done_is_told_in_upstreams_words() {
 }
 
 #[test]
-fn other_metrics_and_missing_requests_are_told_of() {
+fn other_metrics_and_missing_requests_are_reported() {
     let now = at(BEGIN);
     let value = json!({"type": "AverageValue", "averageValue": "10"});
     let pods = json!({"type": "Pods", "pods": {"metric": {"name": "hits"}, "target": value}});
@@ -292,7 +292,7 @@ fn of_several_metrics_the_one_that_asks_for_most_counts() {
 }
 
 #[test]
-fn what_bounds_the_number_of_pods_is_told() {
+fn the_limiting_bound_is_reported() {
     let slowly = json!([{"type": "Pods", "value": 1, "periodSeconds": 60}]);
     for (policies, used, want, reason) in [
         (json!([]), vec![Some(900)], 5, "ScaleUpLimit"),

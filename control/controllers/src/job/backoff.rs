@@ -57,10 +57,10 @@ pub(super) fn wait_after(last: Timestamp, failures: usize, now: Timestamp) -> Op
 pub(super) fn ended_at(pod: &Pod, now: Timestamp) -> Timestamp {
     let containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     let finished = containers.filter_map(|own| own.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
-    let told = pod.metadata.deletion_timestamp.as_ref().map(|deadline| {
+    let deleted_at = pod.metadata.deletion_timestamp.as_ref().map(|deadline| {
         let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
         deadline.0 - SignedDuration::from_secs(grace)
     });
     let created = pod.metadata.creation_timestamp.as_ref().map(|created| created.0);
-    finished.map(|time| time.0).max().or(told).or(created).unwrap_or(now)
+    finished.map(|time| time.0).max().or(deleted_at).or(created).unwrap_or(now)
 }

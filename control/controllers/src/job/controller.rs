@@ -20,7 +20,7 @@ use super::{Action, Plan, Streak, TRACKING, is_tracked, plan};
 use crate::pods::PodControl;
 
 /// Name of the per-namespace key for cleaning up orphaned Job pods. No Job can have this name.
-const LEFT_BEHIND: &str = "";
+const ORPHANS: &str = "";
 
 /// Runs Jobs.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub(crate) struct JobController {
 #[derive(Debug)]
 pub(crate) enum Task {
     Advance { job: Arc<Job>, plan: Box<Plan> },
-    LetGo { pods: Vec<Arc<Pod>> },
+    Orphans { pods: Vec<Arc<Pod>> },
 }
 
 impl Controller for JobController {
@@ -49,13 +49,13 @@ impl Controller for JobController {
                     && uid(&delta.old) != uid(&delta.new)
                 {
                     self.streaks.remove(helpers::uid(&old.metadata));
-                    wake(ObjectKey::new(delta.key.namespace(), LEFT_BEHIND));
+                    wake(ObjectKey::new(delta.key.namespace(), ORPHANS));
                 }
             }
             Change::Pod(delta) => {
                 delta.both().for_each(|pod| wake_owners(pod, view, wake));
-                if delta.new.as_ref().is_some_and(|pod| is_left_behind(pod, view)) {
-                    wake(ObjectKey::new(delta.key.namespace(), LEFT_BEHIND));
+                if delta.new.as_ref().is_some_and(|pod| is_orphaned(pod, view)) {
+                    wake(ObjectKey::new(delta.key.namespace(), ORPHANS));
                 }
             }
             _ => {}
@@ -63,8 +63,8 @@ impl Controller for JobController {
     }
 
     fn plan(&mut self, key: &ObjectKey, view: &View, now: Timestamp) -> Planned<Task> {
-        if key.name() == LEFT_BEHIND {
-            return let_go(key.namespace(), view);
+        if key.name() == ORPHANS {
+            return plan_orphans(key.namespace(), view);
         }
         let Some(job) = view.jobs.get(key) else { return Planned::nothing() };
         let uid = helpers::uid(&job.metadata);
@@ -80,7 +80,7 @@ impl Controller for JobController {
     async fn apply(context: Context, task: Task) -> Result<(), Status> {
         let (job, plan) = match task {
             Task::Advance { job, plan } => (job, *plan),
-            Task::LetGo { pods } => return untrack(&context, &pods).await,
+            Task::Orphans { pods } => return untrack(&context, &pods).await,
         };
         let control = PodControl::of(&context, Self::NAME, &*job);
         if let Some(status) = plan.status {
@@ -88,7 +88,7 @@ impl Controller for JobController {
             context.objects.update_status(&job).await?;
         }
         for what in plan.happened {
-            control.tell(what.level, what.reason, what.message);
+            control.record_event(what.level, what.reason, what.message);
         }
         let mut counted = Vec::new();
         for action in plan.actions {
@@ -97,7 +97,7 @@ impl Controller for JobController {
                 continue;
             }
             untrack(&context, &std::mem::take(&mut counted)).await?;
-            carry_out(&context, &control, &job, action).await?;
+            execute(&context, &control, &job, action).await?;
         }
         untrack(&context, &counted).await
     }
@@ -119,7 +119,7 @@ fn wake_owners(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
 }
 
 /// Whether the pod still has the tracking finalizer although its Job has released it or is gone.
-fn is_left_behind(pod: &Pod, view: &View) -> bool {
+fn is_orphaned(pod: &Pod, view: &View) -> bool {
     let is_gone = |owner: &OwnerReference| {
         let job = view.jobs.get(&ObjectKey::new(helpers::namespace(&pod.metadata), &owner.name));
         owner.kind == Job::KIND && job.is_none_or(|job| helpers::uid(&job.metadata) != owner.uid)
@@ -128,10 +128,10 @@ fn is_left_behind(pod: &Pod, view: &View) -> bool {
 }
 
 /// Plans removing the finalizer from orphaned Job pods.
-fn let_go(namespace: &str, view: &View) -> Planned<Task> {
-    let left = view.pods.in_namespace(namespace).filter(|pod| is_left_behind(pod, view));
+fn plan_orphans(namespace: &str, view: &View) -> Planned<Task> {
+    let left = view.pods.in_namespace(namespace).filter(|pod| is_orphaned(pod, view));
     let pods: Vec<Arc<Pod>> = left.cloned().collect();
-    let plan = (!pods.is_empty()).then_some(Task::LetGo { pods });
+    let plan = (!pods.is_empty()).then_some(Task::Orphans { pods });
     Planned { plan, again_after: None }
 }
 
@@ -149,7 +149,7 @@ async fn untrack(context: &Context, pods: &[Arc<Pod>]) -> Result<(), Status> {
     join_all(writes).await.into_iter().collect()
 }
 
-async fn carry_out(
+async fn execute(
     context: &Context,
     control: &PodControl<'_>,
     job: &Job,

@@ -75,7 +75,7 @@ impl IndexFailures {
     }
 
     /// Annotates the next pod of an index with the number of earlier failures.
-    pub(super) fn tell(&self, spec: &JobSpec, index: i32, pod: &mut Pod) {
+    pub(super) fn annotate_failures(&self, spec: &JobSpec, index: i32, pod: &mut Pod) {
         if spec.backoff_limit_per_index.is_none() {
             return;
         }

@@ -110,7 +110,7 @@ fn new_pod(job: &Job, spec: &JobSpec) -> Pod {
 
 fn indexed_pod(job: &Job, spec: &JobSpec, tally: &Tally, index: i32) -> Pod {
     let mut pod = new_pod(job, spec);
-    tally.tries.tell(spec, index, &mut pod);
+    tally.tries.annotate_failures(spec, index, &mut pod);
     let host = format!("{}-{index}", helpers::name(&job.metadata));
     pod.metadata.generate_name = Some(format!("{host}-"));
     for map in [&mut pod.metadata.annotations, &mut pod.metadata.labels] {
@@ -119,12 +119,12 @@ fn indexed_pod(job: &Job, spec: &JobSpec, tally: &Tally, index: i32) -> Pod {
     let spec = pod.spec.get_or_insert_default();
     spec.hostname.get_or_insert(host);
     let containers = spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten());
-    containers.for_each(tell_index);
+    containers.for_each(add_index_variable);
     pod
 }
 
 /// Adds the index variable, unless the container already defines it.
-fn tell_index(container: &mut Container) {
+fn add_index_variable(container: &mut Container) {
     let variables = container.env.get_or_insert_default();
     if variables.iter().any(|own| own.name == INDEX_VARIABLE) {
         return;

@@ -138,13 +138,13 @@ pub(super) fn set_suspended(
         status.start_time = None;
         if !rested {
             set(status, "Suspended", "True", Cause::new("JobSuspended", "Job suspended"), now);
-            tell(happened, Level::Normal, "Suspended", "Job suspended");
+            record_event(happened, Level::Normal, "Suspended", "Job suspended");
         }
         return;
     }
     if rested {
         set(status, "Suspended", "False", Cause::new("JobResumed", "Job resumed"), now);
-        tell(happened, Level::Normal, "Resumed", "Job resumed");
+        record_event(happened, Level::Normal, "Resumed", "Job resumed");
     }
     status.start_time.get_or_insert_with(|| helpers::stamp(now));
 }
@@ -170,15 +170,15 @@ pub(super) fn conclude(
     if matches!(verdict, Verdict::Succeeds(_)) {
         status.start_time.get_or_insert_with(|| helpers::stamp(now));
         status.completion_time = Some(helpers::stamp(now));
-        tell(happened, Level::Normal, "Completed", "Job completed");
+        record_event(happened, Level::Normal, "Completed", "Job completed");
     } else {
         let known = [DEADLINE, BACKOFF, POLICY, INDEXES_EXCEEDED, INDEXES];
         let reason = known.into_iter().find(|known| *known == why.reason);
-        tell(happened, Level::Warning, reason.unwrap_or("Failed"), &why.message);
+        record_event(happened, Level::Warning, reason.unwrap_or("Failed"), &why.message);
     }
 }
 
-fn tell(happened: &mut Vec<JobEvent>, level: Level, reason: &'static str, message: &str) {
+fn record_event(happened: &mut Vec<JobEvent>, level: Level, reason: &'static str, message: &str) {
     happened.push(JobEvent { level, reason, message: message.to_owned() });
 }
 

@@ -27,7 +27,7 @@ struct World {
     pods: Vec<Pod>,
     created: usize,
     now: i64,
-    told: Vec<&'static str>,
+    events: Vec<&'static str>,
     is_deleted: bool,
     streak: Streak,
 }
@@ -51,7 +51,7 @@ fn job(change: impl FnOnce(&mut JobSpec)) -> World {
         ObjectMeta { name: Some("pi".into()), uid: Some("job-uid".into()), ..ObjectMeta::default() };
     let job = Job { metadata, spec: Some(spec), status: Some(JobStatus::default()) };
     let streak = Streak::default();
-    World { job, pods: Vec::new(), created: 0, now: 10_000, told: Vec::new(), is_deleted: false, streak }
+    World { job, pods: Vec::new(), created: 0, now: 10_000, events: Vec::new(), is_deleted: false, streak }
 }
 
 impl World {
@@ -74,16 +74,16 @@ impl World {
                 assert_eq!(self.plan(), plan, "what is remembered is at rest too");
                 return plan.again_after;
             }
-            self.carry_out(plan);
+            self.execute(plan);
         }
         panic!("no fixed point: {:?}", self.plan());
     }
 
-    fn carry_out(&mut self, plan: Plan) {
+    fn execute(&mut self, plan: Plan) {
         if let Some(status) = plan.status {
             self.job.status = Some(status);
         }
-        self.told.extend(plan.happened.iter().map(|what| what.reason));
+        self.events.extend(plan.happened.iter().map(|what| what.reason));
         for action in plan.actions {
             match action {
                 Action::Untrack { pod } => self.change(&pod, |pod| pod.metadata.finalizers = None),
@@ -185,7 +185,7 @@ fn a_job_runs_its_pods_and_is_complete_when_enough_have_succeeded() {
     assert_eq!((world.created, world.counts()), (3, (0, 3, 0)));
     let reached = "CompletionsReached";
     assert_eq!(world.conditions(), [format!("SuccessCriteriaMet {reached}"), format!("Complete {reached}")]);
-    assert_eq!(world.told, ["Completed"]);
+    assert_eq!(world.events, ["Completed"]);
     assert!(world.status().completion_time.is_some());
     assert!(world.pods.iter().all(|pod| !is_tracked(pod)));
 }
@@ -207,7 +207,7 @@ fn failed_pods_are_replaced_after_a_wait_that_doubles_until_there_are_too_many()
     assert_eq!(world.counts(), (0, 0, 3));
     let exceeded = "BackoffLimitExceeded";
     assert_eq!(world.conditions(), [format!("FailureTarget {exceeded}"), format!("Failed {exceeded}")]);
-    assert_eq!(world.told, [exceeded]);
+    assert_eq!(world.events, [exceeded]);
 }
 
 #[test]
@@ -387,7 +387,7 @@ fn a_suspended_job_gives_up_its_pods_without_a_failure_and_begins_again() {
     world.job.spec.as_mut().unwrap().suspend = Some(false);
     world.settle();
     assert_eq!((world.active(), world.conditions()), (2, vec![]));
-    assert_eq!(world.told, ["Suspended", "Resumed"]);
+    assert_eq!(world.events, ["Suspended", "Resumed"]);
 }
 
 #[test]

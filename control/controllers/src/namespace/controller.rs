@@ -22,7 +22,7 @@ use super::{Content, finalized, is_emptied, plan};
 use crate::debounce::Debounce;
 
 /// Maximum number of concurrent deletions.
-const TOGETHER: usize = 256;
+const CONCURRENT_DELETES: usize = 256;
 
 /// Empties namespaces that are being deleted.
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ impl Controller for NamespaceController {
         if plan.is_empty {
             return context.objects.replace(&finalized(&namespace), Target::Finalize).await.map(drop);
         }
-        for objects in plan.delete.chunks(TOGETHER) {
+        for objects in plan.delete.chunks(CONCURRENT_DELETES) {
             let deleted = join_all(objects.iter().map(|object| delete(&context, object))).await;
             deleted.into_iter().collect::<Result<(), Status>>()?;
         }

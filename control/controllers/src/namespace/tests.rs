@@ -36,7 +36,7 @@ fn content(kind: &Arc<Kind>, name: &str, is_leaving: bool, finalizers: &[&str]) 
 }
 
 #[test]
-fn what_is_not_leaving_yet_is_deleted_and_the_rest_is_told() {
+fn live_content_is_deleted_and_terminating_content_is_reported() {
     let (pods, maps) = (registry::kind_of::<Pod>(), registry::kind_of::<ConfigMap>());
     let content = vec![
         content(pods, "a", true, &[]),
@@ -50,7 +50,7 @@ fn what_is_not_leaving_yet_is_deleted_and_the_rest_is_told() {
     }
     assert!(!plan.is_empty);
     let conditions = plan.status.unwrap().conditions.unwrap();
-    let told: Vec<String> = conditions
+    let descriptions: Vec<String> = conditions
         .iter()
         .map(|c| {
             format!(
@@ -67,7 +67,7 @@ fn what_is_not_leaving_yet_is_deleted_and_the_rest_is_told() {
         NamespaceDeletionGroupVersionParsingFailure=False ParsedGroupVersions: All legacy kube types successfully parsed
         NamespaceDeletionContentFailure=False ContentDeleted: All content successfully deleted, may be waiting on finalization
         NamespaceContentRemaining=True SomeResourcesRemain: Some resources are remaining: configmaps has 1 resource instances, pods has 2 resource instances
-        NamespaceFinalizersRemaining=True SomeFinalizersRemain: Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances"#]].assert_eq(&told.join("\n"));
+        NamespaceFinalizersRemaining=True SomeFinalizersRemain: Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances"#]].assert_eq(&descriptions.join("\n"));
 }
 
 #[test]

@@ -25,12 +25,12 @@ pub(crate) const LEASES: &str = "kube-node-lease";
 const NOT_READY: &str = "NodeNotReady";
 
 /// Every node is requeued at this interval even without changes, so that a member can detect its own stalls.
-const LOOK: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A gap this long between passes means that this member was stalled (stopped or starved), so heartbeats missed
 /// meanwhile say nothing about the nodes.
-const HELD_UP: Duration = Duration::from_secs(15);
+const STALL_THRESHOLD: Duration = Duration::from_secs(15);
 /// A node with a heartbeat within this time may take over pods; its Lease is renewed twice in this time.
-const LATELY: Duration = Duration::from_secs(20);
+const RECENT_HEARTBEAT: Duration = Duration::from_secs(20);
 /// The minimum grace period for a node that disconnected before this member became leader. It could not reconnect
 /// without a leader, and may be restarting in the same process as a member.
 const AFTER_ELECTION: Duration = Duration::from_secs(15);
@@ -102,16 +102,16 @@ impl NodeLifecycle {
     }
 
     /// Restarts all grace periods if this member was stalled and could not observe heartbeats.
-    fn notice_pause(&mut self) {
+    fn detect_stall(&mut self) {
         let paused = self.worked.elapsed();
         self.worked = Instant::now();
-        if paused >= HELD_UP && !self.heard.is_empty() {
+        if paused >= STALL_THRESHOLD && !self.heard.is_empty() {
             tracing::warn!(?paused, "this member was stalled; restarting the grace period of all nodes");
             self.heard.values_mut().for_each(|sign| *sign = sign.now());
         }
     }
 
-    fn hear_node(&mut self, delta: &Delta<Node>) {
+    fn observe_node(&mut self, delta: &Delta<Node>) {
         match (&delta.old, &delta.new) {
             (_, None) => {
                 self.heard.remove(&delta.key);
@@ -162,13 +162,13 @@ impl NodeLifecycle {
         if let Some((_, count)) = self.healthy.filter(|(at, _)| at.elapsed() < valid) {
             return count.min(view.nodes.len());
         }
-        let count = view.nodes.iter().filter(|(key, node)| self.is_refuge(key, node)).count();
+        let count = view.nodes.iter().filter(|(key, node)| self.is_healthy(key, node)).count();
         self.healthy = Some((Instant::now(), count));
         count
     }
 
-    fn is_refuge(&self, key: &ObjectKey, node: &Node) -> bool {
-        let lately = LATELY.min(self.config.grace);
+    fn is_healthy(&self, key: &ObjectKey, node: &Node) -> bool {
+        let lately = RECENT_HEARTBEAT.min(self.config.grace);
         let is_heard = matches!(self.heard.get(key), Some(LastSeen::Alive(at)) if at.elapsed() < lately);
         is_heard && has_ready(node, "True")
     }
@@ -179,10 +179,10 @@ impl Controller for NodeLifecycle {
     type Plan = Job;
 
     fn wakes(&mut self, change: &Change, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
-        self.notice_pause();
+        self.detect_stall();
         match change {
             Change::Node(delta) => {
-                self.hear_node(delta);
+                self.observe_node(delta);
                 match (&delta.old, &delta.new) {
                     (None, Some(_)) => drop(self.new.insert(delta.key.clone())),
                     (_, None) => drop(self.new.remove(&delta.key)),
@@ -210,7 +210,7 @@ impl Controller for NodeLifecycle {
     }
 
     fn plan(&mut self, key: &ObjectKey, view: &View, now: Timestamp) -> Planned<Job> {
-        self.notice_pause();
+        self.detect_stall();
         let Some(node) = view.nodes.get(key) else { return Planned::nothing() };
         let heartbeat = self.heartbeat(key, view);
         let pods: Vec<Arc<Pod>> = match heartbeat {
@@ -218,7 +218,8 @@ impl Controller for NodeLifecycle {
             Heartbeat::Silent(_) => view.pods.by_index(key.name()).cloned().collect(),
         };
         let plan = plan(node, heartbeat, &pods, now);
-        let again_after = Some(plan.again_after.map_or(LOOK, |after| after.min(LOOK)));
+        let again_after =
+            Some(plan.again_after.map_or(RECHECK_INTERVAL, |after| after.min(RECHECK_INTERVAL)));
         let is_new = self.new.remove(key);
         let plan = (is_new || !plan.is_met()).then(|| Job { node: node.clone(), plan, is_new });
         Planned { plan, again_after }
@@ -229,7 +230,7 @@ impl Controller for NodeLifecycle {
         if is_new {
             let name = helpers::name(&node.metadata);
             let message = format!("Node {name} event: Registered Node {name} in Controller");
-            tell(&context, reference(&node), Level::Normal, "RegisteredNode", message);
+            record_event(&context, reference(&node), Level::Normal, "RegisteredNode", message);
         }
         if let Some(taints) = plan.taints {
             node.spec.get_or_insert_default().taints = Some(taints).filter(|taints| !taints.is_empty());
@@ -237,7 +238,7 @@ impl Controller for NodeLifecycle {
             node = Node { status, ..context.objects.update(&node).await? };
         }
         if let Some(status) = plan.status {
-            give_up(&context, &mut node, status).await?;
+            mark_not_ready(&context, &mut node, status).await?;
         }
         for pod in plan.unready {
             match make_unready(&context, &pod).await {
@@ -262,13 +263,13 @@ pub(crate) fn has_ready(node: &Node, status: &str) -> bool {
     conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == status)
 }
 
-async fn give_up(context: &Context, node: &mut Node, status: NodeStatus) -> Result<(), Status> {
+async fn mark_not_ready(context: &Context, node: &mut Node, status: NodeStatus) -> Result<(), Status> {
     node.status = Some(status);
     *node = context.objects.update_status(node).await?;
     let name = helpers::name(&node.metadata);
     tracing::warn!(node = name, "node stopped sending heartbeats");
     let message = format!("Node {name} status is now: NodeNotReady");
-    tell(context, reference(node), Level::Warning, NOT_READY, message);
+    record_event(context, reference(node), Level::Warning, NOT_READY, message);
     Ok(())
 }
 
@@ -280,11 +281,17 @@ async fn make_unready(context: &Context, pod: &Arc<Pod>) -> Result<(), Status> {
         ready.last_transition_time = Some(helpers::stamp(Timestamp::now()));
     }
     context.objects.update_status(&pod).await?;
-    tell(context, reference(&pod), Level::Warning, NOT_READY, "Node is not ready".to_owned());
+    record_event(context, reference(&pod), Level::Warning, NOT_READY, "Node is not ready".to_owned());
     Ok(())
 }
 
-fn tell(context: &Context, about: ObjectReference, level: Level, reason: &'static str, message: String) {
+fn record_event(
+    context: &Context,
+    about: ObjectReference,
+    level: Level,
+    reason: &'static str,
+    message: String,
+) {
     let component = NodeLifecycle::NAME;
     context.recorder.record(Occurrence { component, about, level, reason, message });
 }

@@ -87,7 +87,7 @@ fn a_silent_node_is_given_up_after_the_grace_period() {
     assert_eq!(early.again_after, Some(Duration::from_secs(50)));
     let late = plan(&node, SILENT, std::slice::from_ref(&pod), now());
     let conditions = late.status.clone().unwrap().conditions.unwrap();
-    let told: Vec<_> = conditions
+    let descriptions: Vec<_> = conditions
         .iter()
         .map(|condition| {
             (condition.type_.as_str(), condition.status.as_str(), condition.reason.as_deref().unwrap())
@@ -99,7 +99,7 @@ fn a_silent_node_is_given_up_after_the_grace_period() {
         ("MemoryPressure", "Unknown", "NodeStatusNeverUpdated"),
         ("PIDPressure", "Unknown", "NodeStatusNeverUpdated"),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(descriptions, expected);
     let taints: Vec<_> =
         late.taints.clone().unwrap().into_iter().map(|taint| (taint.key, taint.effect)).collect();
     let unreachable = "node.kubernetes.io/unreachable".to_owned();

@@ -12,18 +12,18 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 /// The loss of an older pod causes no back-off, since such churn is slow enough anyway.
-const YOUNG: Duration = Duration::from_secs(10);
+const EARLY_LOSS_AGE: Duration = Duration::from_secs(10);
 /// The first delay, short enough to be harmless after a single failure. It doubles each time ...
 const WAIT_FIRST: Duration = Duration::from_millis(100);
 /// ... up to this limit, so that pods are created soon after the cause is fixed.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The back-off resets if the next loss comes this long after the last delay began.
-const FORGOTTEN: SignedDuration = SignedDuration::from_secs(60);
+const RESET_AFTER: SignedDuration = SignedDuration::from_secs(60);
 
 /// True when a pod change is an early loss; `new` is `None` if the pod is gone.
 pub(super) fn is_early_loss(set: &ReplicaSet, old: &Pod, new: Option<&Pod>, now: Timestamp) -> bool {
     let created = old.metadata.creation_timestamp.as_ref();
-    let is_young = created.is_some_and(|created| helpers::remaining(created, YOUNG, now).is_some());
+    let is_young = created.is_some_and(|created| helpers::remaining(created, EARLY_LOSS_AGE, now).is_some());
     if !is_young || !helpers::is_active(old) || new.is_some_and(helpers::is_active) {
         return false;
     }
@@ -53,7 +53,7 @@ impl Backoff {
             self.places += 1;
             return;
         }
-        let is_first = now.duration_since(self.since) > FORGOTTEN;
+        let is_first = now.duration_since(self.since) > RESET_AFTER;
         let failures = if is_first { 1 } else { self.failures.saturating_add(1) };
         *self = Backoff { since: now, failures, places: 1 };
     }
@@ -84,10 +84,10 @@ mod tests {
             now += wait;
             assert_eq!(backoff.holds(now), None);
         }
-        now += FORGOTTEN;
+        now += RESET_AFTER;
         backoff.lose(now);
         assert_eq!(backoff.holds(now), Some((1, WAIT_FIRST)));
-        assert_eq!(backoff.holds(now - FORGOTTEN), None);
+        assert_eq!(backoff.holds(now - RESET_AFTER), None);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 
 use super::write;
-use crate::endpoint_slice::is_kept;
+use crate::endpoint_slice::is_managed;
 
 /// Retry delay for a Deployment that could not be checked or written.
 const RETRY: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ pub(super) struct Candidate {
 /// Whether the proxy can hold traffic to the Service.
 fn can_wake(service: &Service) -> bool {
     let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    is_kept(service) && ports.any(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"))
+    is_managed(service) && ports.any(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"))
 }
 
 impl Candidate {

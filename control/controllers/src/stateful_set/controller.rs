@@ -39,7 +39,7 @@ impl Controller for StatefulSetController {
                 delta.both().for_each(|pod| wake_owners(pod, view, wake));
                 if let (Some(gone), None) = (&delta.old, &delta.new) {
                     // Its name is free now, regardless of who owned it.
-                    wake_namesakes(gone, view, wake);
+                    wake_by_pod_name(gone, view, wake);
                 }
             }
             Change::ControllerRevision(delta) => {
@@ -77,7 +77,7 @@ impl Controller for StatefulSetController {
     }
 
     async fn apply(context: Context, Task { set, plan }: Task) -> Result<(), Status> {
-        let done = carry_out(&context, &set, plan.actions).await;
+        let done = execute(&context, &set, plan.actions).await;
         if let Some(status) = if done.is_ok() { plan.status } else { plan.if_failed } {
             let set = StatefulSet { status: Some(status), ..(*set).clone() };
             context.objects.update_status(&set).await?;
@@ -86,7 +86,7 @@ impl Controller for StatefulSetController {
     }
 }
 
-async fn carry_out(context: &Context, set: &StatefulSet, actions: Vec<Action>) -> Result<(), Status> {
+async fn execute(context: &Context, set: &StatefulSet, actions: Vec<Action>) -> Result<(), Status> {
     let control = PodControl::of(context, StatefulSetController::NAME, set);
     for action in actions {
         match action {
@@ -116,13 +116,17 @@ async fn create_claims(
         let name = helpers::name(&claim.metadata).to_owned();
         match context.objects.create(claim).await {
             Ok(_) => {
-                control.tell(Level::Normal, "SuccessfulCreate", format!("create Claim {name} success"));
+                control.record_event(
+                    Level::Normal,
+                    "SuccessfulCreate",
+                    format!("create Claim {name} success"),
+                );
             }
             Err(status) if outcome::is_taken(&status) => {}
             Err(status) if outcome::is_namespace_going(&status) => return Ok(()),
             Err(status) => {
                 let message = format!("create Claim {name} failed error: {status}");
-                control.tell(Level::Warning, "FailedCreate", message);
+                control.record_event(Level::Warning, "FailedCreate", message);
                 return Err(status);
             }
         }
@@ -135,12 +139,12 @@ fn wake_owners(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
     match helpers::controller_of(&pod.metadata) {
         Some(owner) if owner.kind == StatefulSet::KIND => wake(ObjectKey::new(namespace, &owner.name)),
         Some(_) => {}
-        None => wake_namesakes(pod, view, wake),
+        None => wake_by_pod_name(pod, view, wake),
     }
 }
 
 /// Wakes the set whose pod names have this pod's prefix.
-fn wake_namesakes(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
+fn wake_by_pod_name(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
     let sets = view.stateful_sets.in_namespace(helpers::namespace(&pod.metadata));
     let own = sets.filter(|set| members::ordinal(set, pod).is_some());
     own.for_each(|set| wake(ObjectKey::of(&set.metadata)));

@@ -25,9 +25,9 @@ const MISSING_MAX: usize = 500;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
     /// It is running and has been ready for `minReadySeconds`.
-    Well,
+    Healthy,
     /// It is missing, starting, not ready, or terminating.
-    Unwell,
+    Unhealthy,
     /// It has finished unexpectedly.
     Ended,
 }
@@ -73,7 +73,7 @@ impl Members {
         places.extend(missing.into_iter().map(|ordinal| (ordinal, None)));
         let mut again_after = None;
         let slots = places.into_iter().map(|(ordinal, pod)| {
-            let (health, wait) = pod.as_ref().map_or((Health::Unwell, None), |pod| health(pod, spec, now));
+            let (health, wait) = pod.as_ref().map_or((Health::Unhealthy, None), |pod| health(pod, spec, now));
             again_after = helpers::sooner(again_after, wait);
             Slot { index: (first..ordinal).len(), ordinal, pod, health }
         });
@@ -94,15 +94,15 @@ impl Members {
 
 fn health(pod: &Pod, spec: &StatefulSetSpec, now: Timestamp) -> (Health, Option<Duration>) {
     if helpers::is_terminating(&pod.metadata) {
-        return (Health::Unwell, None);
+        return (Health::Unhealthy, None);
     }
     if helpers::is_finished(pod) {
         return (Health::Ended, None);
     }
     match helpers::availability(pod, helpers::seconds(spec.min_ready_seconds), now) {
-        Availability::Available => (Health::Well, None),
-        Availability::After(wait) => (Health::Unwell, Some(wait)),
-        Availability::NotReady => (Health::Unwell, None),
+        Availability::Available => (Health::Healthy, None),
+        Availability::After(wait) => (Health::Unhealthy, Some(wait)),
+        Availability::NotReady => (Health::Unhealthy, None),
     }
 }
 

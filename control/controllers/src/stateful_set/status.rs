@@ -17,7 +17,7 @@ pub(super) fn of(set: &StatefulSet, members: &Members, versions: &Versions) -> S
     };
     let ready = |pod: &Pod| helpers::is_ready(pod) && helpers::is_active(pod);
     let (ready, updated) = (all().filter(|pod| ready(pod)).count(), of_version(&versions.update.name));
-    let available = members.slots.iter().filter(|slot| slot.health == Health::Well).count();
+    let available = members.slots.iter().filter(|slot| slot.health == Health::Healthy).count();
     let wanted = members.wanted;
     let is_rolled_out =
         set.spec.as_ref().and_then(partition).is_some() && [updated, ready, all().count()] == [wanted; 3];

@@ -61,7 +61,7 @@ impl World {
         if let Some(status) = plan.status {
             self.set.status = Some(status);
         }
-        plan.actions.into_iter().for_each(|action| self.carry_out(action));
+        plan.actions.into_iter().for_each(|action| self.execute(action));
         is_met
     }
 
@@ -69,7 +69,7 @@ impl World {
         assert!((0..100).any(|_| self.pass()), "no fixed point: {:?}", self.plan());
     }
 
-    fn carry_out(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         match action {
             Action::Create { pods } => pods.into_iter().for_each(|pod| self.create(pod)),
             Action::Delete { pods } => {

@@ -32,7 +32,7 @@ pub(crate) enum Action {
     /// Replaces the claim's status.
     PutStatus(Box<PersistentVolumeClaim>),
     /// An event.
-    Tell(Level, &'static str, String),
+    RecordEvent(Level, &'static str, String),
 }
 
 /// The inputs to the plan for a claim.
@@ -89,7 +89,7 @@ fn named(claim: &PersistentVolumeClaim, name: &str, observed: &Observed) -> Vec<
                 "ClaimLost",
                 "Bound claim has lost its PersistentVolume. Data on the volume is lost!",
             ),
-            false => vec![tell("FailedBinding", format!("volume \"{name}\" not found"))],
+            false => vec![normal_event("FailedBinding", format!("volume \"{name}\" not found"))],
         };
     };
     match holder(volume, claim) {
@@ -98,7 +98,7 @@ fn named(claim: &PersistentVolumeClaim, name: &str, observed: &Observed) -> Vec<
         Holder::Nobody | Holder::ByName => match matching::mismatch(claim, volume) {
             Some(why) => {
                 let message = format!("Cannot bind to requested volume \"{name}\": {why}");
-                vec![Action::Tell(Level::Warning, "VolumeMismatch", message)]
+                vec![Action::RecordEvent(Level::Warning, "VolumeMismatch", message)]
             }
             None => vec![reserve(claim, volume)],
         },
@@ -107,7 +107,10 @@ fn named(claim: &PersistentVolumeClaim, name: &str, observed: &Observed) -> Vec<
             lost(claim, "ClaimMisbound", why)
         }
         Holder::Other => {
-            vec![tell("FailedBinding", format!("volume \"{name}\" already bound to a different claim."))]
+            vec![normal_event(
+                "FailedBinding",
+                format!("volume \"{name}\" already bound to a different claim."),
+            )]
         }
     }
 }
@@ -126,11 +129,12 @@ fn unnamed(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Action> {
     let selected = helpers::annotation(&claim.metadata, SELECTED_NODE);
     if is_delayed && selected.is_none() {
         return vec![match observed.user.as_ref().filter(|user| !user.has_node) {
-            None => {
-                tell("WaitForFirstConsumer", "waiting for first consumer to be created before binding".into())
-            }
+            None => normal_event(
+                "WaitForFirstConsumer",
+                "waiting for first consumer to be created before binding".into(),
+            ),
             Some(user) => {
-                tell("WaitForPodScheduled", format!("waiting for pod {} to be scheduled", user.name))
+                normal_event("WaitForPodScheduled", format!("waiting for pod {} to be scheduled", user.name))
             }
         }];
     }
@@ -203,8 +207,8 @@ fn lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str) -> V
     let status = PersistentVolumeClaimStatus { phase, ..claim.status.clone().unwrap_or_default() };
     let put = with_status(claim, status);
     // The Event is recorded only once, when the phase changes.
-    let told = put.is_some().then(|| Action::Tell(Level::Warning, reason, message.to_owned()));
-    put.into_iter().chain(told).collect()
+    let event = put.is_some().then(|| Action::RecordEvent(Level::Warning, reason, message.to_owned()));
+    put.into_iter().chain(event).collect()
 }
 
 fn with_status(claim: &PersistentVolumeClaim, status: PersistentVolumeClaimStatus) -> Option<Action> {
@@ -214,6 +218,6 @@ fn with_status(claim: &PersistentVolumeClaim, status: PersistentVolumeClaimStatu
     Some(Action::PutStatus(Box::new(PersistentVolumeClaim { status: Some(status), ..claim.clone() })))
 }
 
-fn tell(reason: &'static str, message: String) -> Action {
-    Action::Tell(Level::Normal, reason, message)
+fn normal_event(reason: &'static str, message: String) -> Action {
+    Action::RecordEvent(Level::Normal, reason, message)
 }

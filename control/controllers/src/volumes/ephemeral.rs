@@ -98,7 +98,7 @@ impl Controller for EphemeralController {
                 helpers::namespace(&pod.metadata),
                 helpers::name(&pod.metadata)
             );
-            control.tell(Level::Warning, "EphemeralVolumeConflict", message);
+            control.record_event(Level::Warning, "EphemeralVolumeConflict", message);
         }
         for claim in plan.create {
             match context.objects.create(claim).await {

@@ -25,7 +25,7 @@ pub(crate) enum Action {
     /// Deletes the object.
     Delete,
     /// Records an Event on why the volume cannot be deleted or recycled.
-    Tell(&'static str, String),
+    RecordEvent(&'static str, String),
 }
 
 /// The inputs to the plan for a volume.
@@ -104,7 +104,7 @@ fn after_claim(volume: &PersistentVolume) -> Vec<Action> {
 fn fail(volume: &PersistentVolume, reason: &'static str, why: String) -> Vec<Action> {
     let mut actions = phase(volume, "Failed", Some((reason, &why)));
     if !actions.is_empty() {
-        actions.push(Action::Tell(reason, why));
+        actions.push(Action::RecordEvent(reason, why));
     }
     actions
 }

@@ -52,7 +52,7 @@ fn on(host: &str) -> Value {
 }
 
 /// Formats the plan as text.
-fn told(claim: &PersistentVolumeClaim, observed: &claims::Observed) -> Vec<String> {
+fn describe(claim: &PersistentVolumeClaim, observed: &claims::Observed) -> Vec<String> {
     let actions = claims::plan(claim, observed).into_iter().map(|action| match action {
         claims::Action::PutVolume(volume) => format!("reserve {}", helpers::name(&volume.metadata)),
         claims::Action::CreateVolume(volume) => format!("create {}", helpers::name(&volume.metadata)),
@@ -60,7 +60,7 @@ fn told(claim: &PersistentVolumeClaim, observed: &claims::Observed) -> Vec<Strin
             format!("claim {}", isopod_reconcile::volumes::volume_name(&claim).unwrap_or("-"))
         }
         claims::Action::PutStatus(claim) => format!("phase {}", claim.status.unwrap().phase.unwrap()),
-        claims::Action::Tell(_, reason, message) => format!("{reason}: {message}"),
+        claims::Action::RecordEvent(_, reason, message) => format!("{reason}: {message}"),
     });
     actions.collect()
 }
@@ -76,12 +76,12 @@ fn a_claim_gets_the_smallest_free_volume_that_suits_it() {
         volume("read", json!({"accessModes": ["ReadOnlyMany"]})),
     ];
     let observed = claims::Observed { of_class: volumes, ..claims::Observed::default() };
-    assert_eq!(told(&claim(json!({})), &observed), ["reserve right"]);
-    assert_eq!(told(&claim(json!({"accessModes": ["ReadOnlyMany"]})), &observed), ["reserve read"]);
-    assert_eq!(told(&claim(json!({"volumeMode": "Block"})), &observed), ["reserve blocks"]);
+    assert_eq!(describe(&claim(json!({})), &observed), ["reserve right"]);
+    assert_eq!(describe(&claim(json!({"accessModes": ["ReadOnlyMany"]})), &observed), ["reserve read"]);
+    assert_eq!(describe(&claim(json!({"volumeMode": "Block"})), &observed), ["reserve blocks"]);
     let chosen = claim(json!({"selector": {"matchLabels": {"disk": "ssd"}}}));
     assert_eq!(
-        told(&chosen, &observed),
+        describe(&chosen, &observed),
         ["FailedBinding: no persistent volumes available for this claim and no storage class is set"]
     );
     let kept = volume(
@@ -90,8 +90,8 @@ fn a_claim_gets_the_smallest_free_volume_that_suits_it() {
                                      "claimRef": {"namespace": "ns", "name": "data"}}),
     );
     let observed = claims::Observed { of_class: vec![observed.of_class[2].clone(), kept], ..observed };
-    assert_eq!(told(&claim(json!({})), &observed), ["reserve kept"]);
-    assert_eq!(told(&claim(json!({"storageClassName": "fast"})), &observed), ["reserve kept"]);
+    assert_eq!(describe(&claim(json!({})), &observed), ["reserve kept"]);
+    assert_eq!(describe(&claim(json!({"storageClassName": "fast"})), &observed), ["reserve kept"]);
 }
 
 #[test]
@@ -131,9 +131,9 @@ fn a_claim_that_waits_says_what_for() {
             "FailedBinding: volume \"v\" not found",
         ),
     ] {
-        assert_eq!(told(&claim, &observed), [expected]);
+        assert_eq!(describe(&claim, &observed), [expected]);
     }
-    let foreign = told(&claim(fast), &with(class("example.com/disk", "Immediate"), None));
+    let foreign = describe(&claim(fast), &with(class("example.com/disk", "Immediate"), None));
     assert!(foreign[0].starts_with("ExternalProvisioning: Waiting for a volume"), "{foreign:?}");
     assert_eq!(foreign[1], "claim -");
 }
@@ -145,13 +145,13 @@ fn a_volume_is_made_on_the_node_of_the_first_pod_unless_one_is_there() {
     let far = volume("far", json!({"storageClassName": "fast", "nodeAffinity": on("n2")}));
     let near = volume("near", json!({"storageClassName": "fast", "nodeAffinity": on("n1")}));
     let with = |of_class, node| claims::Observed { of_class, node, class: ours(), ..Default::default() };
-    assert_eq!(told(&wanting, &with(vec![far.clone(), near], node("n1"))), ["reserve near"]);
+    assert_eq!(describe(&wanting, &with(vec![far.clone(), near], node("n1"))), ["reserve near"]);
     let made = claims::plan(&wanting, &with(vec![far], node("n1")));
     let claims::Action::CreateVolume(made) = &made[1] else { panic!("{made:?}") };
     let spec = made.spec.as_ref().unwrap();
     assert_eq!(spec.local.as_ref().unwrap().path, "/data/claims/pvc-c1");
     assert_eq!(spec.persistent_volume_reclaim_policy.as_deref(), Some("Delete"));
-    assert_eq!(super::home_of(made), Some("n1"));
+    assert_eq!(super::node_of(made), Some("n1"));
     // The node has been deleted, so another must be chosen.
     let claims::Action::PutClaim(free) = &claims::plan(&wanting, &with(vec![], None))[0] else { panic!() };
     assert_eq!(helpers::annotation(&free.metadata, SELECTED_NODE), None);
@@ -162,7 +162,7 @@ fn a_volume_is_made_on_the_node_of_the_first_pod_unless_one_is_there() {
     };
     assert_eq!(claims::plan(&wanting, &by_hand), [claims::Action::PutClaim(free.clone())]);
     let shared = json!({"storageClassName": "fast", "accessModes": ["ReadWriteMany"]});
-    let refused = told(&selected(claim(shared), "n1"), &with(vec![], node("n1")));
+    let refused = describe(&selected(claim(shared), "n1"), &with(vec![], node("n1")));
     assert!(refused[0].contains("ReadWriteMany is not supported"), "{refused:?}");
 }
 
@@ -182,14 +182,14 @@ fn a_claim_that_pods_use_is_not_removed() {
 fn a_claim_whose_volume_is_gone_or_anothers_is_lost() {
     let mut bound = claim(json!({"volumeName": "v"}));
     bound.metadata.annotations = Some([("pv.kubernetes.io/bind-completed".into(), "yes".into())].into());
-    let gone = told(&bound, &claims::Observed::default());
+    let gone = describe(&bound, &claims::Observed::default());
     assert_eq!(gone[0], "phase Lost");
     assert!(gone[1].starts_with("ClaimLost: "), "{gone:?}");
     let other = volume("v", json!({"claimRef": {"namespace": "ns", "name": "data", "uid": "other"}}));
     let named = claims::Observed { named: Some(other), ..claims::Observed::default() };
-    assert!(told(&bound, &named)[1].starts_with("ClaimMisbound: "));
+    assert!(describe(&bound, &named)[1].starts_with("ClaimMisbound: "));
     bound.metadata.annotations = None;
-    assert_eq!(told(&bound, &named), ["FailedBinding: volume \"v\" already bound to a different claim."]);
+    assert_eq!(describe(&bound, &named), ["FailedBinding: volume \"v\" already bound to a different claim."]);
 }
 
 /// Formats the plan for a volume as text.
@@ -200,13 +200,13 @@ fn done(volume: &PersistentVolume, claim: Option<PersistentVolumeClaim>) -> Vec<
         reclaim::Action::Put(_) => "unprotect".to_owned(),
         reclaim::Action::RemoveDirectory(_) => "remove the folder".to_owned(),
         reclaim::Action::Delete => "delete".to_owned(),
-        reclaim::Action::Tell(reason, _) => reason.to_owned(),
+        reclaim::Action::RecordEvent(reason, _) => reason.to_owned(),
     });
     actions.collect()
 }
 
 #[test]
-fn a_volume_tells_how_it_stands_and_goes_as_its_policy_says() {
+fn a_volume_reports_its_phase_and_follows_its_reclaim_policy() {
     let kept_for = |uid: &str| json!({"claimRef": {"namespace": "ns", "name": "data", "uid": uid}});
     let owner = || Some(claim(json!({"volumeName": "v"})));
     let ours = |policy: &str, is_leaving: bool| {
@@ -291,7 +291,7 @@ proptest! {
                         has_written |= *new != claim;
                         claim = *new;
                     }
-                    claims::Action::Tell(..) => {}
+                    claims::Action::RecordEvent(..) => {}
                 }
             }
             rounds += 1;

@@ -65,13 +65,13 @@ fn a_failure_policy_judges_pods_by_their_conditions() {
             status: status.map(str::to_owned),
         }]),
     };
-    let told = "Pod /p1 has condition ConfigIssue matching FailJob rule at index 1";
+    let expected_message = "Pod /p1 has condition ConfigIssue matching FailJob rule at index 1";
     let exceeded = "Job has reached the specified backoff limit";
     for (kind, status, expected) in [
         ("DisruptionTarget", "True", None),
         ("DisruptionTarget", "False", Some(exceeded)),
         ("ConfigIssue", "True", Some(exceeded)),
-        ("ConfigIssue", "False", Some(told)),
+        ("ConfigIssue", "False", Some(expected_message)),
     ] {
         let mut world = job(|spec| {
             let ignored = on_condition("Ignore", "DisruptionTarget", None);

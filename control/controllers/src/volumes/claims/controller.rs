@@ -89,7 +89,7 @@ impl Controller for ClaimController {
                 },
                 Action::PutClaim(claim) => drop(context.objects.update(&*claim).await?),
                 Action::PutStatus(claim) => drop(context.objects.update_status(&*claim).await?),
-                Action::Tell(level, reason, message) => control.tell(level, reason, message),
+                Action::RecordEvent(level, reason, message) => control.record_event(level, reason, message),
             }
         }
         Ok(())

@@ -10,18 +10,18 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::{Action, Observed, reference, tell};
+use super::{Action, Observed, normal_event, reference};
 use crate::volumes::{DELAYED, HOSTNAME, MADE_FOR, PROVISIONED_BY, annotate};
 
 /// Claim annotations that name its provisioner.
-const MAKERS: [&str; 2] =
+const PROVISIONER_ANNOTATIONS: [&str; 2] =
     ["volume.beta.kubernetes.io/storage-provisioner", "volume.kubernetes.io/storage-provisioner"];
 
 pub(super) fn plan(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Action> {
     let class = match (class_of(claim), &observed.class) {
         ("", _) => {
             let message = "no persistent volumes available for this claim and no storage class is set";
-            return vec![tell("FailedBinding", message.to_owned())];
+            return vec![normal_event("FailedBinding", message.to_owned())];
         }
         (name, None) => return vec![failed(format!("storageclass.storage.k8s.io \"{name}\" not found"))],
         (_, Some(class)) => class,
@@ -29,23 +29,23 @@ pub(super) fn plan(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Ac
     match class.provisioner.as_str() {
         PROVISIONER => ours(claim, class, observed),
         // Another claim took the selected node's matching volume first.
-        NO_PROVISIONER if helpers::annotation(&claim.metadata, SELECTED_NODE).is_some() => elsewhere(claim),
+        NO_PROVISIONER if helpers::annotation(&claim.metadata, SELECTED_NODE).is_some() => reschedule(claim),
         NO_PROVISIONER => {
-            vec![tell("FailedBinding", "no persistent volumes available for this claim".to_owned())]
+            vec![normal_event("FailedBinding", "no persistent volumes available for this claim".to_owned())]
         }
         other => foreign(claim, other),
     }
 }
 
 /// Makes the scheduler choose another node.
-fn elsewhere(claim: &PersistentVolumeClaim) -> Vec<Action> {
+fn reschedule(claim: &PersistentVolumeClaim) -> Vec<Action> {
     let mut claim = claim.clone();
     claim.metadata.annotations.iter_mut().for_each(|own| drop(own.remove(SELECTED_NODE)));
     vec![Action::PutClaim(Box::new(claim))]
 }
 
 fn failed(message: String) -> Action {
-    Action::Tell(Level::Warning, "ProvisioningFailed", message)
+    Action::RecordEvent(Level::Warning, "ProvisioningFailed", message)
 }
 
 /// Annotates the claim so that an external provisioner picks it up.
@@ -53,11 +53,11 @@ fn foreign(claim: &PersistentVolumeClaim, provisioner: &str) -> Vec<Action> {
     let message = format!(
         "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
     );
-    let mut actions = vec![tell("ExternalProvisioning", message)];
+    let mut actions = vec![normal_event("ExternalProvisioning", message)];
     let is_marked = |key: &&str| helpers::annotation(&claim.metadata, key) == Some(provisioner);
-    if !MAKERS.iter().all(is_marked) {
+    if !PROVISIONER_ANNOTATIONS.iter().all(is_marked) {
         let mut claim = claim.clone();
-        annotate(&mut claim.metadata, &MAKERS.map(|key| (key, provisioner)));
+        annotate(&mut claim.metadata, &PROVISIONER_ANNOTATIONS.map(|key| (key, provisioner)));
         actions.push(Action::PutClaim(Box::new(claim)));
     }
     actions
@@ -71,14 +71,14 @@ fn ours(claim: &PersistentVolumeClaim, class: &StorageClass, observed: &Observed
         return refuse(why);
     }
     // The node may be gone.
-    let Some(node) = &observed.node else { return elsewhere(claim) };
+    let Some(node) = &observed.node else { return reschedule(claim) };
     let Some(directory) = helpers::annotation(&node.metadata, DIRECTORY) else {
         return refuse(&format!("node {} does not provision volumes", helpers::name(&node.metadata)));
     };
     let volume = volume(claim, class, node, directory);
     let made = format!("Successfully provisioned volume {}", helpers::name(&volume.metadata));
     vec![
-        tell(
+        normal_event(
             "Provisioning",
             format!(
                 "provisioner \"{PROVISIONER}\" is provisioning volume for claim \"{}/{}\"",
@@ -87,7 +87,7 @@ fn ours(claim: &PersistentVolumeClaim, class: &StorageClass, observed: &Observed
             ),
         ),
         Action::CreateVolume(Box::new(volume)),
-        tell("ProvisioningSucceeded", made),
+        normal_event("ProvisioningSucceeded", made),
     ]
 }
 

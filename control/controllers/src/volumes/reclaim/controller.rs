@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
 use super::{Action, Observed, plan};
 use crate::pods::PodControl;
-use crate::volumes::home_of;
+use crate::volumes::node_of;
 
 /// Maintains the phases of volumes, and deletes released ones.
 #[derive(Debug, Default)]
@@ -61,7 +61,7 @@ impl Controller for VolumeController {
             let key = ObjectKey::new(&text(&reference.namespace), &text(&reference.name));
             view.persistent_volume_claims.get(&key).cloned()
         });
-        let node = home_of(volume).and_then(|node| view.nodes.get(&ObjectKey::new("", node))).cloned();
+        let node = node_of(volume).and_then(|node| view.nodes.get(&ObjectKey::new("", node))).cloned();
         let actions = plan(volume, &Observed { claim, node });
         let plan = (!actions.is_empty()).then(|| Task { volume: volume.clone(), actions });
         Planned { plan, again_after: None }
@@ -73,11 +73,11 @@ impl Controller for VolumeController {
             match action {
                 Action::PutStatus(volume) => drop(context.objects.update_status(&*volume).await?),
                 Action::Put(volume) => drop(context.objects.update(&*volume).await?),
-                Action::Tell(reason, message) => control.tell(Level::Warning, reason, message),
+                Action::RecordEvent(reason, message) => control.record_event(Level::Warning, reason, message),
                 Action::RemoveDirectory(node) => {
                     let removed = remove_directory(&context, &volume, node.as_deref()).await;
                     if let Err(why) = removed {
-                        control.tell(Level::Warning, "VolumeFailedDelete", why.clone());
+                        control.record_event(Level::Warning, "VolumeFailedDelete", why.clone());
                         return Err(Status::unavailable(why));
                     }
                 }
