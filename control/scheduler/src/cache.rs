@@ -53,14 +53,14 @@ pub(super) struct Placed {
     is_assumed: bool,
     pub(super) presence: Presence,
     /// It was chosen as a preemption victim; the store may not show that yet.
-    is_doomed: bool,
+    is_victim: bool,
 }
 
 impl Placed {
     /// True when it is being preempted.
     pub(super) fn is_preempted(&self) -> bool {
         let reason = || helpers::pod_condition(&self.pod, DISRUPTED)?.reason.as_deref();
-        self.is_doomed || (self.presence == Presence::Leaves && reason() == Some(PREEMPTED))
+        self.is_victim || (self.presence == Presence::Leaves && reason() == Some(PREEMPTED))
     }
 }
 
@@ -151,8 +151,8 @@ impl SchedulerCache {
     }
 
     /// Evicts cached counts that are unused.
-    pub(super) fn thin_out(&mut self) {
-        self.pod_counts.thin_out();
+    pub(super) fn evict_unused(&mut self) {
+        self.pod_counts.evict_unused();
     }
 
     /// Records a change of another kind; returns true if it may help a pending pod.
@@ -233,17 +233,17 @@ impl SchedulerCache {
             };
         };
         self.unreserve(&change.key);
-        let (mut presence, mut is_doomed) = (Presence::of(pod), false);
+        let (mut presence, mut is_victim) = (Presence::of(pod), false);
         if let Some(placed) = self.placed.get_mut(&change.key)
             && *self.nodes[placed.slot].name == *node
             && placed.pod.metadata.uid == pod.metadata.uid
         {
             let was_assumed = std::mem::take(&mut placed.is_assumed);
-            is_doomed = placed.is_doomed;
-            if is_doomed {
+            is_victim = placed.is_victim;
+            if is_victim {
                 presence = Presence::Leaves;
             }
-            if (was_assumed || asks_the_same(&placed.pod, pod)) && placed.presence == presence {
+            if (was_assumed || has_same_requirements(&placed.pod, pod)) && placed.presence == presence {
                 placed.pod = pod.clone();
                 return ClusterEvents { pods_come: was_assumed, ..ClusterEvents::default() };
             }
@@ -251,7 +251,7 @@ impl SchedulerCache {
         let was_there = self.forget(&change.key);
         let (slot, requirements) = (self.slot(node), self.recent.of(pod));
         let pod = pod.clone();
-        self.place(&change.key, Placed { pod, requirements, slot, is_assumed: false, presence, is_doomed });
+        self.place(&change.key, Placed { pod, requirements, slot, is_assumed: false, presence, is_victim });
         ClusterEvents { pods_leave: was_there, pods_come: true, ..ClusterEvents::default() }
     }
 
@@ -273,7 +273,7 @@ impl SchedulerCache {
         self.unreserve(key);
         if let (Some(pod), Some(node)) = (pod, nominated) {
             let (slot, requirements) = (self.slot(node), self.recent.of(pod));
-            self.keep_room(key, Reservation { slot, requirements, is_written: true });
+            self.add_reservation(key, Reservation { slot, requirements, is_written: true });
         }
     }
 
@@ -288,7 +288,7 @@ impl SchedulerCache {
         // Forgetting the pod may free its old slot, but not the chosen one, which has a Node.
         self.forget(key);
         let (pod, presence) = (pod.clone(), Presence::Stays);
-        self.place(key, Placed { pod, requirements, slot, is_assumed: true, presence, is_doomed: false });
+        self.place(key, Placed { pod, requirements, slot, is_assumed: true, presence, is_victim: false });
     }
 
     /// The slot on which a pod counts while it waits for its claims.
@@ -310,14 +310,14 @@ impl SchedulerCache {
     }
 
     /// Marks the pod as a preemption victim.
-    pub(super) fn expect_to_leave(&mut self, key: &ObjectKey) {
-        self.replace(key, |placed| (placed.presence, placed.is_doomed) = (Presence::Leaves, true));
+    pub(super) fn mark_victim(&mut self, key: &ObjectKey) {
+        self.replace(key, |placed| (placed.presence, placed.is_victim) = (Presence::Leaves, true));
     }
 
     /// Unmarks a preemption victim.
     pub(super) fn spare(&mut self, key: &ObjectKey) {
         self.replace(key, |placed| {
-            placed.is_doomed = false;
+            placed.is_victim = false;
             placed.presence = Presence::of(&placed.pod);
         });
     }
@@ -332,10 +332,10 @@ impl SchedulerCache {
     /// Reserves resources on a node.
     pub(super) fn reserve(&mut self, key: &ObjectKey, slot: usize, requirements: Arc<PodRequirements>) {
         self.unreserve(key);
-        self.keep_room(key, Reservation { slot, requirements, is_written: false });
+        self.add_reservation(key, Reservation { slot, requirements, is_written: false });
     }
 
-    fn keep_room(&mut self, key: &ObjectKey, reservation: Reservation) {
+    fn add_reservation(&mut self, key: &ObjectKey, reservation: Reservation) {
         self.nodes[reservation.slot].add(&reservation.requirements);
         self.count_users(reservation.slot, &reservation.requirements, 1);
         self.reserved.insert(key.clone(), reservation);
@@ -368,7 +368,7 @@ impl SchedulerCache {
     pub(super) fn reserve_again(&mut self, lower: Vec<(ObjectKey, Reservation)>, taken: Option<&str>) {
         for (key, reservation) in lower {
             if taken != Some(&*self.nodes[reservation.slot].name) {
-                self.keep_room(&key, reservation);
+                self.add_reservation(&key, reservation);
             }
         }
     }
@@ -440,7 +440,7 @@ impl SchedulerCache {
 }
 
 /// True when the requirements computed for the old pod are valid for the new one.
-fn asks_the_same(old: &Pod, new: &Pod) -> bool {
+fn has_same_requirements(old: &Pod, new: &Pod) -> bool {
     old.metadata.generation == new.metadata.generation && old.metadata.labels == new.metadata.labels
 }
 

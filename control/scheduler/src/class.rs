@@ -91,7 +91,7 @@ impl Class {
         }
         let needs = cache.needs(requirements).ok()?;
         let inter_pod_affinity = InterPodAffinity::new(cache, requirements);
-        if inter_pod_affinity.has_wishes() {
+        if inter_pod_affinity.affects_score() {
             return None;
         }
         let is_feasible = |slot: &usize| {
@@ -205,8 +205,12 @@ impl Class {
             alone: load + entry.images,
             affinity: entry.affinity,
             taints: entry.taints,
-            pull: if self.inter_pod_affinity.has_wishes() { self.inter_pod_affinity.pull(slot) } else { 0 },
-            crowding: if self.spreading.has_wishes() { self.spreading.crowding(slot) } else { Some(0.0) },
+            pull: if self.inter_pod_affinity.affects_score() {
+                self.inter_pod_affinity.pull(slot)
+            } else {
+                0
+            },
+            crowding: if self.spreading.affects_score() { self.spreading.crowding(slot) } else { Some(0.0) },
         })
     }
 
@@ -258,7 +262,7 @@ impl Class {
     }
 
     /// Caches a pod's error.
-    pub(super) fn keep_refusal(&mut self, moves: usize, fit_error: &FitError) {
+    pub(super) fn cache_fit_error(&mut self, moves: usize, fit_error: &FitError) {
         self.refused = Some((moves, fit_error.clone()));
     }
 

@@ -14,7 +14,7 @@ use crate::requirements::PodRequirements;
 use crate::terms::{Namespaces, Query, Spread};
 
 /// Kubernetes' default spread constraints, as (topology key, `maxSkew`).
-const USUAL: [(&str, i64); 2] = [("kubernetes.io/hostname", 3), ("topology.kubernetes.io/zone", 5)];
+const DEFAULT_SPREAD: [(&str, i64); 2] = [("kubernetes.io/hostname", 3), ("topology.kubernetes.io/zone", 5)];
 
 /// Updated incrementally.
 #[derive(Debug, Default)]
@@ -103,7 +103,7 @@ impl ClusterState {
 
     /// The default spread constraints, for pods that specify none. They count the pods that the same Services and the
     /// same controller select.
-    pub(super) fn usual_spread(&self, requirements: &PodRequirements) -> Vec<Spread> {
+    pub(super) fn default_spread(&self, requirements: &PodRequirements) -> Vec<Spread> {
         let services = self.services_by_label.selecting(&requirements.namespace, Some(&requirements.labels));
         let services = services.into_iter().filter_map(|key| self.services.get(key));
         let is_own = |selector: &&StringMap| {
@@ -128,7 +128,10 @@ impl ClusterState {
         }
         let selector = LabelSelector { match_labels: Some(labels), match_expressions: Some(expressions) };
         let query = Query::within(&requirements.namespace, Selector::of(Some(&selector)));
-        USUAL.into_iter().map(|(topology, skew)| Spread::usual(query.clone(), topology, skew)).collect()
+        DEFAULT_SPREAD
+            .into_iter()
+            .map(|(topology, skew)| Spread::usual(query.clone(), topology, skew))
+            .collect()
     }
 
     /// For each pod in order, whether evicting it would violate a disruption budget, given the evictions before it.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::cache::SchedulerCache;
 use crate::fit_error::Rejection;
-use crate::pod_counts::{AffinityRole, Presence, Subject, bonds};
+use crate::pod_counts::{AffinityRole, Presence, Subject, affinity_roles};
 use crate::requirements::PodRequirements;
 use crate::terms::Query;
 use crate::topology::PerDomain;
@@ -27,7 +27,7 @@ struct Near {
     subject: Subject,
     terms: Vec<PerDomain>,
     /// The pod matches its own terms, so it may be the first such pod.
-    means_itself: bool,
+    matches_itself: bool,
 }
 
 impl InterPodAffinity {
@@ -46,18 +46,18 @@ impl InterPodAffinity {
             pull.add_all(counts, *weight);
         }
         let namespaces = cache.cluster_state().namespaces();
-        for carried in cache.pod_counts().carried() {
-            let term = &carried.term;
+        for existing in cache.pod_counts().existing_rules() {
+            let term = &existing.term;
             if !term.query.matches(&requirements.namespace, &requirements.labels, namespaces) {
                 continue;
             }
             let domains = || PerDomain::over(cache.known_domains(&term.topology));
-            match carried.bond {
+            match existing.role {
                 AffinityRole::Apart => {
-                    of_topology(&mut rules.kept_away, &term.topology, domains).add_all(&carried.counts, 1);
+                    of_topology(&mut rules.kept_away, &term.topology, domains).add_all(&existing.counts, 1);
                 }
                 AffinityRole::Weighs(weight) => {
-                    of_topology(&mut rules.pull, &term.topology, domains).add_all(&carried.counts, weight);
+                    of_topology(&mut rules.pull, &term.topology, domains).add_all(&existing.counts, weight);
                 }
             }
         }
@@ -91,8 +91,8 @@ impl InterPodAffinity {
             let domains = || PerDomain::over(cache.known_domains(&term.topology));
             of_topology(&mut self.pull, &term.topology, domains).add(slot, number * weight);
         }
-        for (bond, term) in bonds(pod) {
-            if let AffinityRole::Weighs(weight) = bond
+        for (role, term) in affinity_roles(pod) {
+            if let AffinityRole::Weighs(weight) = role
                 && term.query.matches(&own.namespace, &own.labels, namespaces)
             {
                 let domains = || PerDomain::over(cache.known_domains(&term.topology));
@@ -144,11 +144,11 @@ impl InterPodAffinity {
     /// True when the placement of other pods matters.
     pub(super) fn has_rules(&self) -> bool {
         let has_obstacles = self.near.is_some() || !self.apart.is_empty() || !self.kept_away.is_empty();
-        has_obstacles || self.has_wishes()
+        has_obstacles || self.affects_score()
     }
 
     /// True when these rules affect the score.
-    pub(super) fn has_wishes(&self) -> bool {
+    pub(super) fn affects_score(&self) -> bool {
         !self.pull.is_empty()
     }
 }
@@ -158,21 +158,21 @@ fn near(cache: &mut SchedulerCache, requirements: &PodRequirements) -> Option<Ne
         return None;
     }
     let subject = Subject::all(requirements.near.iter().map(|term| term.query.clone()).collect());
-    let means_itself = subject.holds(requirements, Presence::Stays, cache.cluster_state().namespaces());
+    let matches_itself = subject.holds(requirements, Presence::Stays, cache.cluster_state().namespaces());
     let mut terms = Vec::with_capacity(requirements.near.len());
     for term in &requirements.near {
         let mut counts = PerDomain::over(cache.domains(&term.topology));
         counts.add_all(cache.count(&subject), 1);
         terms.push(counts);
     }
-    Some(Near { subject, terms, means_itself })
+    Some(Near { subject, terms, matches_itself })
 }
 
 impl Near {
     fn allows(&self, slot: usize) -> bool {
         let counts: Option<Vec<i64>> = self.terms.iter().map(|counts| counts.at(slot)).collect();
         let Some(counts) = counts else { return false };
-        let is_first = || self.means_itself && self.terms.iter().all(PerDomain::is_zero);
+        let is_first = || self.matches_itself && self.terms.iter().all(PerDomain::is_zero);
         counts.iter().all(|count| *count > 0) || is_first()
     }
 }

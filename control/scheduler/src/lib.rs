@@ -97,9 +97,9 @@ impl Scheduler {
                 self.observe(&batch);
             }
             let has_more = self.decide();
-            self.tell();
+            self.report_failures();
             let due = if self.writing.len() < WRITES_MAX { self.pending.next_due() } else { None };
-            let tell = if self.reports.len() < REPORTS_MAX { self.reporter.due() } else { None };
+            let report_due = if self.reports.len() < REPORTS_MAX { self.reporter.due() } else { None };
             // Every branch is cancel-safe: the channels, the set and the timer lose nothing when cancelled.
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -108,12 +108,12 @@ impl Scheduler {
                     None => return,
                 },
                 Some(written) = self.writing.join_next() => self.finish(written),
-                Some(told) = self.reports.join_next() => match told {
+                Some(reported) = self.reports.join_next() => match reported {
                     Ok(took) => self.reporter.rest(took, Instant::now()),
                     Err(error) => tracing::error!(%error, "scheduler panicked while reporting unschedulable pods"),
                 },
                 () = sleep_until(due) => {}
-                () = sleep_until(tell) => {}
+                () = sleep_until(report_due) => {}
                 () = tokio::task::yield_now(), if has_more => {}
             }
         }
@@ -150,7 +150,7 @@ impl Scheduler {
         let mut pods = self.pending.take(self.per_pass);
         let state = self.context.objects.store().snapshot();
         let handler_of = |class: &str| Some(runtime_class::find(&state, class).ok()??.handler);
-        requirements::ask_for_runtimes(&mut pods, handler_of, |image| self.artifacts.needs_docker(image));
+        requirements::resolve_runtimes(&mut pods, handler_of, |image| self.artifacts.needs_docker(image));
         imports::compare(&mut pods, self.cache.offers(), |image| isopod_registry::imports(&state, image));
         let held: Vec<_> = pods.iter().filter_map(|pod| Some((pod, self.cache.held_by(pod)?))).collect();
         let decisions = pass(&mut self.cache, &pods, self.decided);
@@ -177,13 +177,13 @@ impl Scheduler {
     }
 
     /// Reports the next batch of unschedulable pods.
-    fn tell(&mut self) {
+    fn report_failures(&mut self) {
         if self.reports.len() >= REPORTS_MAX {
             return;
         }
-        let told = self.reporter.take(Instant::now(), |key| self.pending.refused_pod(key));
-        if !told.is_empty() {
-            self.reports.spawn(write::report_unschedulable(self.context.clone(), told));
+        let failures = self.reporter.take(Instant::now(), |key| self.pending.refused_pod(key));
+        if !failures.is_empty() {
+            self.reports.spawn(write::report_unschedulable(self.context.clone(), failures));
         }
     }
 

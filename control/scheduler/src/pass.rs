@@ -25,7 +25,7 @@ pub(super) enum Decision {
 /// Decides about the pods in the given order. A placed pod counts on its node for the later ones. Ties go to the first
 /// node from `start` on.
 pub(super) fn pass(cache: &mut SchedulerCache, pods: &[Candidate], start: usize) -> Vec<Decision> {
-    cache.thin_out();
+    cache.evict_unused();
     let mut pass = Pass { cache, classes: Vec::new(), moves: Vec::new() };
     let decide = |(number, pod)| pass.decide(pod, start.wrapping_add(number));
     pods.iter().enumerate().map(decide).collect()
@@ -59,13 +59,13 @@ impl Pass<'_> {
         } else if let Some(fit_error) = class.cached_fit_error(self.moves.len()) {
             Decision::Refuse { fit_error, kept: None }
         } else {
-            let decision = self.insist(pod, &mut class, kept, find);
+            let decision = self.decide_without_room(pod, &mut class, kept, find);
             let Decision::Refuse { fit_error, kept: None } = &decision else {
                 // The reservations have changed, which invalidates the other classes.
                 self.classes.clear();
                 return decision;
             };
-            class.keep_refusal(self.moves.len(), fit_error);
+            class.cache_fit_error(self.moves.len(), fit_error);
             decision
         };
         self.classes.push(class);
@@ -74,7 +74,7 @@ impl Pass<'_> {
 
     /// Decides about a pod that fits nowhere. Reservations of lower-priority pods are ignored, but are cancelled only
     /// on the node that it takes.
-    fn insist(
+    fn decide_without_room(
         &mut self,
         pod: &Candidate,
         class: &mut Class,
@@ -125,20 +125,20 @@ impl Pass<'_> {
     fn refuse(&mut self, pod: &Candidate, class: &mut Class, kept: Option<usize>) -> Decision {
         if let Some(slot) = kept.filter(|slot| self.is_emptying(*slot, pod.requirements.priority)) {
             let why = "not eligible due to a terminating pod on the nominated node.";
-            let fit_error = self.told(class, why);
+            let fit_error = self.explain(class, why);
             self.cache.reserve(&pod.key, slot, pod.requirements.clone());
             return Decision::Refuse { fit_error, kept: Some(self.cache.nodes()[slot].name.clone()) };
         }
         let fit_error = if self.cache.existing() == 0 {
-            self.told(class, "")
-        } else if pod.requirements.is_patient {
-            self.told(class, "not eligible due to preemptionPolicy=Never.")
+            self.explain(class, "")
+        } else if pod.requirements.never_preempts {
+            self.explain(class, "not eligible due to preemptionPolicy=Never.")
         } else {
             match preemption::find(self.cache, class) {
                 Ok(plan) => return self.preempt(pod, class, plan),
                 Err(reasons) => {
                     let why = fit_error::listed(self.cache.existing(), &reasons);
-                    self.told(class, &why)
+                    self.explain(class, &why)
                 }
             }
         };
@@ -146,9 +146,9 @@ impl Pass<'_> {
     }
 
     fn preempt(&mut self, pod: &Candidate, class: &Class, plan: Plan) -> Decision {
-        let fit_error = FitError { retry_on: ClusterEvents::ANY, ..self.told(class, "") };
+        let fit_error = FitError { retry_on: ClusterEvents::ANY, ..self.explain(class, "") };
         for victim in &plan.victims {
-            self.cache.expect_to_leave(&victim.key);
+            self.cache.mark_victim(&victim.key);
         }
         self.cache.reserve(&pod.key, plan.slot, pod.requirements.clone());
         let node = self.cache.nodes()[plan.slot].name.clone();
@@ -162,7 +162,7 @@ impl Pass<'_> {
     }
 
     /// Builds the error that says why no node is feasible and why preemption does not help.
-    fn told(&self, class: &Class, preemption: &str) -> FitError {
+    fn explain(&self, class: &Class, preemption: &str) -> FitError {
         let obstacles = class.all_obstacles(self.cache);
         let mut message = obstacles.message();
         if !preemption.is_empty() {

@@ -32,7 +32,7 @@ pub(super) struct Pending {
     active: BTreeSet<Rank>,
     timers: BTreeSet<(Instant, ObjectKey)>,
     /// Unschedulable pods that wait for a cluster event.
-    hoping: BTreeSet<ObjectKey>,
+    unschedulable: BTreeSet<ObjectKey>,
     arrivals: u64,
     recent: Recent,
 }
@@ -77,7 +77,7 @@ impl Pending {
         };
         if let Some(waiting) = self.waiting.get_mut(&change.key) {
             let old = std::mem::replace(&mut waiting.candidate.pod, pod.clone());
-            if !asks_anew(&old, pod) {
+            if !needs_new_decision(&old, pod) {
                 return;
             }
             let is_same = old.metadata.uid == pod.metadata.uid;
@@ -104,7 +104,7 @@ impl Pending {
             Some(Stage::Parked { retry_on, .. }) => retry_on.meet(changes),
             _ => false,
         };
-        let called: Vec<ObjectKey> = self.hoping.iter().filter(may_help).cloned().collect();
+        let called: Vec<ObjectKey> = self.unschedulable.iter().filter(may_help).cloned().collect();
         for key in called {
             let Some(Stage::Parked { not_before, .. }) = self.waiting.get(&key).map(|waiting| waiting.stage)
             else {
@@ -191,7 +191,7 @@ impl Pending {
         waiting.stage = Stage::Parked { not_before, timer, retry_on };
         self.timers.insert((timer, key.clone()));
         if retry_on != ClusterEvents::default() {
-            self.hoping.insert(key.clone());
+            self.unschedulable.insert(key.clone());
         }
     }
 
@@ -211,7 +211,7 @@ impl Pending {
     fn unpark(&mut self, key: &ObjectKey) {
         if let Some(Stage::Parked { timer, .. }) = self.waiting.get(key).map(|waiting| waiting.stage) {
             self.timers.remove(&(timer, key.clone()));
-            self.hoping.remove(key);
+            self.unschedulable.remove(key);
         }
     }
 }
@@ -225,7 +225,7 @@ fn waits(pod: &Pod) -> bool {
 }
 
 /// True when a decision about the old pod is not valid for the new one.
-fn asks_anew(old: &Pod, new: &Pod) -> bool {
+fn needs_new_decision(old: &Pod, new: &Pod) -> bool {
     let (old, new) = (&old.metadata, &new.metadata);
     old.uid != new.uid || old.generation != new.generation || old.labels != new.labels
 }

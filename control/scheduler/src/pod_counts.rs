@@ -78,7 +78,7 @@ pub(super) enum AffinityRole {
 const REQUIRED_WEIGHT: i64 = 1;
 
 /// A pod's affinity terms and their roles.
-pub(super) fn bonds(requirements: &PodRequirements) -> impl Iterator<Item = (AffinityRole, &Term)> {
+pub(super) fn affinity_roles(requirements: &PodRequirements) -> impl Iterator<Item = (AffinityRole, &Term)> {
     let apart = requirements.apart.iter().map(|term| (AffinityRole::Apart, term));
     let near = requirements.near.iter().map(|term| (AffinityRole::Weighs(REQUIRED_WEIGHT), term));
     apart
@@ -96,7 +96,7 @@ struct Group {
 /// An affinity rule of existing pods, and the number of pods with it on each node.
 #[derive(Debug)]
 pub(super) struct ExistingRule {
-    pub(super) bond: AffinityRole,
+    pub(super) role: AffinityRole,
     pub(super) term: Term,
     pub(super) counts: BySlot,
     pods: usize,
@@ -106,7 +106,7 @@ pub(super) struct ExistingRule {
 #[derive(Debug, Default)]
 pub(super) struct PodCounts {
     groups: Vec<Group>,
-    carried: Vec<ExistingRule>,
+    existing_rules: Vec<ExistingRule>,
 }
 
 impl PodCounts {
@@ -121,15 +121,21 @@ impl PodCounts {
         for group in self.groups.iter_mut().filter(|group| group.subject.holds(pod, presence, namespaces)) {
             *at(&mut group.counts, slot) += 1;
         }
-        for (bond, term) in bonds(pod) {
-            let known = self.carried.iter().position(|known| known.bond == bond && known.term == *term);
+        for (role, term) in affinity_roles(pod) {
+            let known =
+                self.existing_rules.iter().position(|known| known.role == role && known.term == *term);
             let position = known.unwrap_or_else(|| {
-                self.carried.push(ExistingRule { bond, term: term.clone(), counts: Vec::new(), pods: 0 });
-                self.carried.len() - 1
+                self.existing_rules.push(ExistingRule {
+                    role,
+                    term: term.clone(),
+                    counts: Vec::new(),
+                    pods: 0,
+                });
+                self.existing_rules.len() - 1
             });
-            let carried = &mut self.carried[position];
-            carried.pods += 1;
-            *at(&mut carried.counts, slot) += 1;
+            let rule = &mut self.existing_rules[position];
+            rule.pods += 1;
+            *at(&mut rule.counts, slot) += 1;
         }
     }
 
@@ -144,14 +150,15 @@ impl PodCounts {
         for group in self.groups.iter_mut().filter(|group| group.subject.holds(pod, presence, namespaces)) {
             *at(&mut group.counts, slot) -= 1;
         }
-        for (bond, term) in bonds(pod) {
-            let known = self.carried.iter().position(|known| known.bond == bond && known.term == *term);
+        for (role, term) in affinity_roles(pod) {
+            let known =
+                self.existing_rules.iter().position(|known| known.role == role && known.term == *term);
             let Some(position) = known else { continue };
-            let carried = &mut self.carried[position];
-            carried.pods -= 1;
-            *at(&mut carried.counts, slot) -= 1;
-            if carried.pods == 0 {
-                self.carried.swap_remove(position);
+            let rule = &mut self.existing_rules[position];
+            rule.pods -= 1;
+            *at(&mut rule.counts, slot) -= 1;
+            if rule.pods == 0 {
+                self.existing_rules.swap_remove(position);
             }
         }
     }
@@ -178,12 +185,12 @@ impl PodCounts {
     }
 
     /// The affinity rules of existing pods.
-    pub(super) fn carried(&self) -> &[ExistingRule] {
-        &self.carried
+    pub(super) fn existing_rules(&self) -> &[ExistingRule] {
+        &self.existing_rules
     }
 
     /// When there are too many groups, evicts those unused since the last eviction.
-    pub(super) fn thin_out(&mut self) {
+    pub(super) fn evict_unused(&mut self) {
         if self.groups.len() > GROUPS_MAX {
             self.groups.retain_mut(|group| std::mem::take(&mut group.was_asked));
         }
@@ -191,7 +198,7 @@ impl PodCounts {
 
     /// Evicts the counts that depend on namespace labels, after those have changed.
     pub(super) fn forget_by_namespace(&mut self) {
-        self.groups.retain(|group| !group.subject.queries.iter().any(Query::asks_namespaces));
+        self.groups.retain(|group| !group.subject.queries.iter().any(Query::uses_namespace_labels));
     }
 }
 

@@ -14,9 +14,9 @@ use crate::fit_error::FitError;
 /// Number of reports sent without delay after a quiet second ...
 const BURST: usize = 256;
 /// ... after which one more is allowed per this interval: a thousand per second.
-const EVERY: Duration = Duration::from_millis(1);
+const REFILL_INTERVAL: Duration = Duration::from_millis(1);
 /// With a backlog, reports are sent in groups of this size, to share the store's batches.
-const TOGETHER: usize = 32;
+const BATCH_SIZE: usize = 32;
 
 /// After each group, reporting pauses for this multiple of the time that it took, which limits it to a tenth of the
 /// time.
@@ -38,7 +38,11 @@ pub(super) struct FailureReporter {
 impl FailureReporter {
     /// An empty queue.
     pub(super) fn new(now: Instant) -> FailureReporter {
-        FailureReporter { queue: VecDeque::new(), reasons: HashMap::new(), spent: now - EVERY * BURST as u32 }
+        FailureReporter {
+            queue: VecDeque::new(),
+            reasons: HashMap::new(),
+            spent: now - REFILL_INTERVAL * BURST as u32,
+        }
     }
 
     /// Queues a report, replacing any earlier one for the pod.
@@ -51,13 +55,13 @@ impl FailureReporter {
     /// Pauses after a group of reports that took `took`, so that a busier member reports more slowly.
     pub(super) fn rest(&mut self, took: Duration, now: Instant) {
         let until = now + took * REST_FACTOR;
-        self.spent = self.spent.max(until - EVERY * TOGETHER as u32);
+        self.spent = self.spent.max(until - REFILL_INTERVAL * BATCH_SIZE as u32);
     }
 
     /// When the next report may be sent.
     pub(super) fn due(&self) -> Option<Instant> {
-        let together = self.queue.len().min(TOGETHER) as u32;
-        (together > 0).then(|| self.spent + EVERY * together)
+        let together = self.queue.len().min(BATCH_SIZE) as u32;
+        (together > 0).then(|| self.spent + REFILL_INTERVAL * together)
     }
 
     /// The reports to send now; none before they are [due](Self::due). Pods for which `waits` returns `None` are
@@ -71,12 +75,12 @@ impl FailureReporter {
         if self.due().is_none_or(|due| due > now) {
             return taken;
         }
-        self.spent = self.spent.max(now - EVERY * BURST as u32);
-        while self.spent + EVERY <= now {
+        self.spent = self.spent.max(now - REFILL_INTERVAL * BURST as u32);
+        while self.spent + REFILL_INTERVAL <= now {
             let Some(key) = self.queue.pop_front() else { break };
             let Some(reason) = self.reasons.remove(&key) else { continue };
             if let Some(waiting) = waits(&key) {
-                self.spent += EVERY;
+                self.spent += REFILL_INTERVAL;
                 taken.push((waiting, reason));
             }
         }

@@ -31,7 +31,7 @@ pub(super) struct PodRequirements {
     pub(super) labels: StringMap,
     pub(super) priority: i32,
     /// It never preempts other pods.
-    pub(super) is_patient: bool,
+    pub(super) never_preempts: bool,
     pub(super) request: Request,
     pub(super) ports: BTreeSet<HostPort>,
     pub(super) node_selector: StringMap,
@@ -39,7 +39,7 @@ pub(super) struct PodRequirements {
     pub(super) tolerations: Vec<Toleration>,
     pub(super) images: Vec<String>,
     pub(super) runtime_class: Option<String>,
-    /// Not read from the pod, but set by [`ask_for_runtimes`].
+    /// Not read from the pod, but set by [`resolve_runtimes`].
     pub(super) runtime: Option<Runtime>,
     /// Not read from the pod, but set by [`crate::imports::compare`].
     pub(super) shortfalls: Vec<Shortfall>,
@@ -66,7 +66,7 @@ impl PodRequirements {
         let spread = spec.topology_spread_constraints.iter().flatten();
         let mut requirements = PodRequirements {
             priority: spec.priority.unwrap_or(0),
-            is_patient: spec.preemption_policy.as_deref() == Some("Never"),
+            never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
             request: Request::of(pod),
             ports: host_ports::of(spec),
             node_selector: spec.node_selector.clone().unwrap_or_default(),
@@ -127,7 +127,7 @@ fn with_tag(image: &str) -> String {
 
 /// Adds the runtime requirement: the handler of the pod's RuntimeClass, or Docker if its images need it. Pods with
 /// equal requirements share one lookup.
-pub(super) fn ask_for_runtimes(
+pub(super) fn resolve_runtimes(
     pods: &mut [Candidate],
     handler_of: impl Fn(&str) -> Option<String>,
     needs_docker: impl Fn(&str) -> bool,

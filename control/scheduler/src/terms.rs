@@ -52,7 +52,7 @@ impl Query {
 
     /// The indexed pods that may match; `None` when any pod may.
     pub(super) fn candidates<'a>(&self, index: &'a LabelIndex) -> Option<Vec<&'a ObjectKey>> {
-        if self.asks_namespaces() {
+        if self.uses_namespace_labels() {
             return None;
         }
         let each =
@@ -61,7 +61,7 @@ impl Query {
     }
 
     /// True when the result depends on namespace labels.
-    pub(super) fn asks_namespaces(&self) -> bool {
+    pub(super) fn uses_namespace_labels(&self) -> bool {
         self.selected.is_some()
     }
 }

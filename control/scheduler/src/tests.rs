@@ -28,7 +28,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, 
 
 use crate::cache::SchedulerCache;
 use crate::pass::{Decision, pass};
-use crate::requirements::{Candidate, PodRequirements, ask_for_runtimes};
+use crate::requirements::{Candidate, PodRequirements, resolve_runtimes};
 
 fn string_map(pairs: &[(&str, &str)]) -> StringMap {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -147,7 +147,7 @@ fn one(cache: &mut SchedulerCache, pod: Pod) -> String {
 }
 
 #[test]
-fn the_reasons_of_all_nodes_are_told_in_kubernetes_words() {
+fn the_reasons_of_all_nodes_are_reported_in_kubernetes_wording() {
     let mut cordoned = node("cordoned", "8", "8Gi", "110");
     cordoned.spec.as_mut().unwrap().unschedulable = Some(true);
     let nodes = [
@@ -236,7 +236,7 @@ fn pods_that_need_docker_go_where_it_is() {
     let mut cache = cache(&[running("n1", &["wasm"])], &[]);
     assert_eq!(one(&mut cache, by_image("a")), "n1", "nobody said that the image needs it");
     let mut candidates = [by_class("b"), by_image("c"), by_image("d"), pod("e", &[])].map(candidate);
-    ask_for_runtimes(&mut candidates, |class| Some(class.to_owned()), |image| image == "linux:v1");
+    resolve_runtimes(&mut candidates, |class| Some(class.to_owned()), |image| image == "linux:v1");
     let decided: Vec<String> = pass(&mut cache, &candidates, 0)
         .into_iter()
         .map(|decision| match decision {

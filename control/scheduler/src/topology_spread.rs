@@ -52,7 +52,7 @@ impl TopologySpread {
         let spread = if needs_all {
             &requirements.spread
         } else {
-            usual = cache.cluster_state().usual_spread(requirements);
+            usual = cache.cluster_state().default_spread(requirements);
             &usual
         };
         let of = |force: Enforcement| -> Vec<&Spread> {
@@ -98,11 +98,11 @@ impl TopologySpread {
 
     /// True when the placement of other pods matters.
     pub(super) fn has_rules(&self) -> bool {
-        !self.must.is_empty() || self.has_wishes()
+        !self.must.is_empty() || self.affects_score()
     }
 
     /// True when these rules affect the score.
-    pub(super) fn has_wishes(&self) -> bool {
+    pub(super) fn affects_score(&self) -> bool {
         !self.should.is_empty()
     }
 

@@ -121,18 +121,18 @@ async fn have_claims(context: &Context, candidate: &Candidate, node: &str) -> Re
 }
 
 /// Reports why the pods are unschedulable, and returns how long that took.
-pub(super) async fn report_unschedulable(context: Context, told: Vec<(Arc<Pod>, Reason)>) -> Duration {
+pub(super) async fn report_unschedulable(context: Context, failures: Vec<(Arc<Pod>, Reason)>) -> Duration {
     let (context, began) = (&context, Instant::now());
-    let told = told.into_iter().map(|(pod, (fit_error, kept))| async move {
+    let failures = failures.into_iter().map(|(pod, (fit_error, kept))| async move {
         refuse(context, &pod, &fit_error, kept.as_deref()).await;
     });
-    join_all(told).await;
+    join_all(failures).await;
     began.elapsed()
 }
 
 async fn refuse(context: &Context, pod: &Pod, fit_error: &FitError, node: Option<&str>) {
     let message = &*fit_error.message;
-    tell(context, pod, Level::Warning, "FailedScheduling", message.to_owned());
+    record_event(context, pod, Level::Warning, "FailedScheduling", message.to_owned());
     if let Err(status) = note_refusal(context, pod, message, node).await {
         // The pod changed concurrently; the condition is written after the next failed attempt.
         let key = ObjectKey::of(&pod.metadata);
@@ -180,7 +180,7 @@ async fn preempt(context: &Context, candidate: &Candidate, node: &str, victims: 
             Ok(()) => {
                 let uid = helpers::uid(&candidate.pod.metadata);
                 let message = format!("Preempted by pod {uid} on node {node}");
-                tell(context, &victim.pod, Level::Normal, "Preempted", message);
+                record_event(context, &victim.pod, Level::Normal, "Preempted", message);
                 None
             }
             Err(status) => {
@@ -220,7 +220,7 @@ async fn evict(context: &Context, pod: &Pod) -> Result<(), Status> {
     outcome::settled(context.objects.delete::<Pod>(namespace, name, &options).await)
 }
 
-fn tell(context: &Context, pod: &Pod, level: Level, reason: &'static str, message: String) {
+fn record_event(context: &Context, pod: &Pod, level: Level, reason: &'static str, message: String) {
     context.recorder.record(occurrence(pod, level, reason, message));
 }
 

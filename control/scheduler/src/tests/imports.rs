@@ -49,7 +49,7 @@ fn a_component_waits_for_a_node_that_offers_its_imports() {
 }
 
 #[test]
-fn a_component_goes_to_a_node_that_offers_its_imports_or_does_not_tell() {
+fn a_component_goes_to_a_node_that_offers_its_imports_or_reports_none() {
     for able in [offering("n2", NEW), node("n2", "4", "4Gi", "110")] {
         let mut cache = cache(&[offering("n1", OLD), able, offering("n3", OLD)], &[]);
         for name in ["a", "b", "c"] {

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use proptest::prelude::*;
 
-use super::naive::{Asked, asked};
+use super::naive::{PodRequest, asked};
 use super::{bound, cache, node, string_map};
 use crate::cache::SchedulerCache;
 use crate::class::Class;
@@ -22,7 +22,7 @@ enum Step {
     Pod {
         pod: usize,
         node: usize,
-        asked: Asked,
+        asked: PodRequest,
         is_leaving: bool,
     },
     NoPod {
@@ -51,14 +51,14 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// The existing objects, and a cache that has observed each change.
 #[derive(Default)]
-struct Kept {
+struct Incremental {
     pods: BTreeMap<usize, Pod>,
     nodes: BTreeMap<usize, Node>,
     cache: SchedulerCache,
     generation: i64,
 }
 
-impl Kept {
+impl Incremental {
     fn take(&mut self, step: Step) {
         match step {
             Step::Pod { pod, node, asked, is_leaving } => {
@@ -103,7 +103,7 @@ impl Kept {
 }
 
 /// The feasible nodes for a pod.
-fn takers(cache: &mut SchedulerCache, pod: &Pod) -> BTreeSet<String> {
+fn feasible_nodes(cache: &mut SchedulerCache, pod: &Pod) -> BTreeSet<String> {
     let class = Class::new(cache, Arc::new(PodRequirements::of(pod)), 0);
     let slots = class.slots().into_iter().filter(|slot| class.allows(*slot));
     slots.map(|slot| cache.nodes()[slot].name.to_string()).collect()
@@ -117,13 +117,13 @@ proptest! {
         steps in proptest::collection::vec(step(), 1..40),
         probes in proptest::collection::vec(asked(), 1..4),
     ) {
-        let mut kept = Kept::default();
+        let mut kept = Incremental::default();
         for step in steps {
             kept.take(step);
             let mut anew = kept.anew();
             for probe in &probes {
                 let probe = probe.pod("probe");
-                prop_assert_eq!(takers(&mut kept.cache, &probe), takers(&mut anew, &probe));
+                prop_assert_eq!(feasible_nodes(&mut kept.cache, &probe), feasible_nodes(&mut anew, &probe));
             }
         }
     }

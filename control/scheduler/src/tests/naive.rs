@@ -14,7 +14,7 @@ const APPS: [&str; 3] = ["a", "b", "c"];
 
 /// A generated pod's requirements, as indexes into [`APPS`] and [`TOPOLOGIES`].
 #[derive(Debug, Clone)]
-pub(super) struct Asked {
+pub(super) struct PodRequest {
     app: usize,
     cpu: i64,
     zone: Option<usize>,
@@ -23,7 +23,7 @@ pub(super) struct Asked {
     spread: Option<(usize, usize, i32, Option<i32>)>,
 }
 
-pub(super) fn asked() -> impl Strategy<Value = Asked> {
+pub(super) fn asked() -> impl Strategy<Value = PodRequest> {
     let pair = || (0..3_usize, 0..2_usize);
     let often = |pair| proptest::option::weighted(0.3, pair);
     let spread = (0..3_usize, 0..2_usize, 1..3_i32, proptest::option::of(1..4_i32));
@@ -35,10 +35,10 @@ pub(super) fn asked() -> impl Strategy<Value = Asked> {
         often(pair()),
         proptest::option::weighted(0.4, spread),
     );
-    all.prop_map(|(app, cpu, zone, near, apart, spread)| Asked { app, cpu, zone, near, apart, spread })
+    all.prop_map(|(app, cpu, zone, near, apart, spread)| PodRequest { app, cpu, zone, near, apart, spread })
 }
 
-impl Asked {
+impl PodRequest {
     pub(super) fn pod(&self, name: &str) -> Pod {
         let pod = labelled(pod(name, &[("cpu", &self.cpu.to_string())]), &[("app", APPS[self.app])]);
         let term = |(app, topology): (usize, usize)| PodAffinityTerm {
@@ -74,7 +74,7 @@ impl Asked {
 /// The existing nodes and pods.
 struct World {
     nodes: Vec<(Node, i64)>,
-    placed: Vec<(Asked, String)>,
+    placed: Vec<(PodRequest, String)>,
 }
 
 impl World {
@@ -84,30 +84,30 @@ impl World {
     }
 
     /// Pods of an app in the same domain as the node.
-    fn in_domain(&self, app: usize, topology: usize, node: &str) -> Vec<&(Asked, String)> {
+    fn in_domain(&self, app: usize, topology: usize, node: &str) -> Vec<&(PodRequest, String)> {
         let Some(domain) = self.domain(node, topology) else { return Vec::new() };
         let pods = self.placed.iter().filter(|(pod, _)| pod.app == app);
         pods.filter(|(_, at)| self.domain(at, topology).as_ref() == Some(&domain)).collect()
     }
 
-    fn fits(&self, pod: &Asked, node: &str) -> bool {
+    fn fits(&self, pod: &PodRequest, node: &str) -> bool {
         self.has_room(pod, node)
             && self.is_selected(pod, node)
             && self.suits_others(pod, node)
             && self.is_even(pod, node)
     }
 
-    fn has_room(&self, pod: &Asked, node: &str) -> bool {
+    fn has_room(&self, pod: &PodRequest, node: &str) -> bool {
         let all = self.nodes.iter().find(|(known, _)| helpers::name(&known.metadata) == node).unwrap().1;
         let used: i64 = self.placed.iter().filter(|(_, at)| at == node).map(|(other, _)| other.cpu).sum();
         pod.cpu == 0 || used + pod.cpu <= all
     }
 
-    fn is_selected(&self, pod: &Asked, node: &str) -> bool {
+    fn is_selected(&self, pod: &PodRequest, node: &str) -> bool {
         pod.zone.is_none_or(|zone| self.domain(node, 0) == Some(zone.to_string()))
     }
 
-    fn suits_others(&self, pod: &Asked, node: &str) -> bool {
+    fn suits_others(&self, pod: &PodRequest, node: &str) -> bool {
         let is_near = pod.near.is_none_or(|(app, topology)| {
             let anywhere =
                 self.placed.iter().any(|(other, at)| other.app == app && self.domain(at, topology).is_some());
@@ -125,7 +125,7 @@ impl World {
         is_near && is_apart && !minds
     }
 
-    fn is_even(&self, pod: &Asked, node: &str) -> bool {
+    fn is_even(&self, pod: &PodRequest, node: &str) -> bool {
         let Some((app, topology, max_skew, min_domains)) = pod.spread else { return true };
         let Some(domain) = self.domain(node, topology) else { return false };
         let names: Vec<&str> = self.nodes.iter().map(|(node, _)| helpers::name(&node.metadata)).collect();

@@ -84,7 +84,7 @@ fn spreading(pod: Pod, constraints: Vec<TopologySpreadConstraint>) -> Pod {
 }
 
 /// The feasible nodes for a pod, found by trying each node.
-fn takers(nodes: &[Node], there: &[Pod], pod: &Pod) -> Vec<String> {
+fn feasible_nodes(nodes: &[Node], there: &[Pod], pod: &Pod) -> Vec<String> {
     let all = nodes.iter().filter_map(|node| node.metadata.name.clone());
     let taking = all.filter(|name| {
         let mut cache = cache(nodes, there);
@@ -123,7 +123,7 @@ fn required_affinity_brings_pods_together() {
             vec![],
         ),
     ] {
-        assert_eq!(takers(&nodes(), &there, &pod), expected, "{what}");
+        assert_eq!(feasible_nodes(&nodes(), &there, &pod), expected, "{what}");
     }
 }
 
@@ -149,7 +149,7 @@ fn required_anti_affinity_keeps_pods_apart_in_both_directions() {
         ),
         ("the same tenant", web, apart(app("w", "web"), vec![mismatching]), vec!["a1", "a2", "b1", "none"]),
     ] {
-        assert_eq!(takers(&nodes(), &[there], &pod), expected, "{what}");
+        assert_eq!(feasible_nodes(&nodes(), &[there], &pod), expected, "{what}");
     }
 }
 
@@ -221,7 +221,7 @@ fn spreading_that_must_be_keeps_domains_even() {
         ("one of another template", in_a, "web", own, vec!["a1", "a2", "b1"]),
     ] {
         let pod = labelled(spreading(app("new", labels), vec![constraint]), &[("hash", "2")]);
-        assert_eq!(takers(&nodes(), &there, &pod), expected, "{what}");
+        assert_eq!(feasible_nodes(&nodes(), &there, &pod), expected, "{what}");
     }
     let mut full = cache(&nodes()[2..], &[web("1", "b1")]);
     let pod =
@@ -320,7 +320,7 @@ fn required_affinity_to_nodes_leaves_only_those_that_match() {
     let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
     let affinity = serde_json::from_value(json!({"nodeAffinity": required})).unwrap();
     let pod = with(pod("w", &[]), |spec| spec.affinity = Some(affinity));
-    assert_eq!(takers(&nodes(), &[], &pod), ["b1", "none"]);
+    assert_eq!(feasible_nodes(&nodes(), &[], &pod), ["b1", "none"]);
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn pods_behind_a_service_are_spread_by_node_and_zone() {
         status: None,
     };
     cache.observe_other(&Change::Service(created(&service.metadata, &service)));
-    let usual = cache.cluster_state().usual_spread(&PodRequirements::of(&app("2", "web")));
+    let usual = cache.cluster_state().default_spread(&PodRequirements::of(&app("2", "web")));
     let usual: Vec<_> = usual
         .iter()
         .map(|own| (&*own.term.topology, own.max_skew, own.force == Enforcement::Should))

@@ -172,7 +172,7 @@ fn pods_that_share_a_read_write_once_claim_share_a_node() {
 }
 
 #[test]
-fn a_pod_is_told_that_the_node_of_its_volume_is_lost() {
+fn the_loss_of_a_volumes_node_is_reported() {
     for (host, expected) in
         [("n2", "node n2, which is not available."), ("n3", "node n3, which does not exist.")]
     {
