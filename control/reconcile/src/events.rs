@@ -22,12 +22,12 @@ use tokio_util::sync::CancellationToken;
 use self::correlate::{Correlator, Decision};
 
 /// Capacity of the event queue; events are dropped when it is full.
-const WAITING_MAX: usize = 8192;
+const QUEUE_CAPACITY: usize = 8192;
 /// Maximum number of events written in one batch.
 const BATCH_MAX: usize = 256;
 /// How long the first event of a batch waits for more. A batch shares one disk sync, and the write that follows the
 /// reported action, such as a scheduled pod's status, does not wait for that sync.
-const GATHER: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// An Event's `type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -71,7 +71,7 @@ pub struct Recorder {
 impl Recorder {
     /// A recorder, and the writer that has to run for its events to be stored.
     pub fn new(objects: Objects) -> (Recorder, Writer) {
-        let (waiting, receiver) = mpsc::channel(WAITING_MAX);
+        let (waiting, receiver) = mpsc::channel(QUEUE_CAPACITY);
         (Recorder { waiting }, Writer { objects, receiver, correlator: Correlator::default() })
     }
 
@@ -120,7 +120,7 @@ impl Writer {
         while self.receiver.recv_many(&mut taken, BATCH_MAX).await > 0 {
             let room = BATCH_MAX - taken.len();
             if room > 0 {
-                tokio::time::sleep(GATHER).await;
+                tokio::time::sleep(BATCH_DELAY).await;
                 taken.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()).take(room));
             }
             // An event that is incremented several times in one batch is written once.

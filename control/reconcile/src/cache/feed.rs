@@ -17,7 +17,7 @@ use super::{Batch, Cached, Change, Delta, ObjectKey, Raw, RawEvent, View};
 
 /// Capacity of each subscriber's channel. When it is full, the feed waits; if the store then compacts revisions that
 /// the feed has not read, the feed reads the whole state again.
-const BATCHES_WAITING: usize = 16;
+const CHANNEL_CAPACITY: usize = 16;
 
 /// Why the feed stopped without a shutdown.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +47,7 @@ impl Feed {
 
     /// A receiver of every batch. The first one holds the whole state as changes.
     pub fn subscribe(&mut self) -> mpsc::Receiver<Arc<Batch>> {
-        let (sender, receiver) = mpsc::channel(BATCHES_WAITING);
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         self.subscribers.push(sender);
         receiver
     }

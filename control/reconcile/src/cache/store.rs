@@ -21,7 +21,7 @@ pub struct Store<T> {
     /// (controller UID, key). An object without controller is indexed under a placeholder for its namespace.
     by_owner: OrdSet<(Arc<str>, ObjectKey)>,
     /// ([`super::Cached::index_key`], key).
-    by_place: OrdSet<(Arc<str>, ObjectKey)>,
+    by_index_key: OrdSet<(Arc<str>, ObjectKey)>,
     index_key: fn(&T) -> Option<String>,
     /// Maintained by [`Cached::index_labels`].
     by_label: LabelIndex,
@@ -33,7 +33,7 @@ impl<T: Resource> Store<T> {
         Store {
             objects: OrdMap::new(),
             by_owner: OrdSet::new(),
-            by_place: OrdSet::new(),
+            by_index_key: OrdSet::new(),
             index_key,
             by_label: LabelIndex::default(),
         }
@@ -89,7 +89,7 @@ impl<T: Resource> Store<T> {
 
     /// The objects with this index key.
     pub fn by_index(&self, index_key: &str) -> impl Iterator<Item = &Arc<T>> {
-        self.indexed(&self.by_place, index_key)
+        self.indexed(&self.by_index_key, index_key)
     }
 
     fn indexed<'a>(
@@ -118,7 +118,7 @@ impl<T: Resource> Store<T> {
         let owners = (old.as_deref().map(owner), object.as_deref().map(owner));
         replace(&mut self.by_owner, key, owners.0, owners.1);
         let places = (old.as_deref().and_then(self.index_key), object.as_deref().and_then(self.index_key));
-        replace(&mut self.by_place, key, places.0, places.1);
+        replace(&mut self.by_index_key, key, places.0, places.1);
         T::index_labels(&mut self.by_label, key, old.as_deref(), object.as_deref());
         old
     }

@@ -144,14 +144,14 @@ async fn a_subscriber_sees_the_state_then_every_change_and_the_view_after_it() {
     b.metadata.annotations = Some([("x".to_owned(), "y".to_owned())].into());
     let b = objects.update(&b).await.unwrap();
     objects.delete::<Namespace>("", "a", &DeleteOptions::default()).await.unwrap();
-    let (mut told, mut view) = (Vec::new(), first.view.clone());
-    while told.len() < 4 {
+    let (mut observed, mut view) = (Vec::new(), first.view.clone());
+    while observed.len() < 4 {
         let batch = batches.recv().await.unwrap();
-        told.extend(batch.changes.iter().map(describe));
+        observed.extend(batch.changes.iter().map(describe));
         view = batch.view.clone();
     }
     // The finalizer holds the deleted namespace, so that it only changes.
-    assert_eq!(told, ["a created", "b created", "b changed", "a changed"]);
+    assert_eq!(observed, ["a created", "b created", "b changed", "a changed"]);
     assert_eq!(**view.namespaces.get(&ObjectKey::new("", "b")).unwrap(), b, "only its metadata changed");
     let a = objects.get::<Namespace>("", "a").await.unwrap().unwrap();
     assert_eq!(**view.namespaces.get(&ObjectKey::new("", "a")).unwrap(), a, "its phase changed too");
@@ -161,7 +161,7 @@ async fn a_subscriber_sees_the_state_then_every_change_and_the_view_after_it() {
 }
 
 #[tokio::test]
-async fn a_resync_tells_exactly_what_differs() {
+async fn a_resync_reports_exactly_the_differences() {
     let running = Running::open().await;
     let Running { store, objects, .. } = &running;
     for name in ["kept", "changed"] {
@@ -178,9 +178,9 @@ async fn a_resync_tells_exactly_what_differs() {
     emptied.spec.as_mut().unwrap().finalizers = None;
     objects.replace(&emptied, Target::Finalize).await.unwrap();
     objects.create(namespace("new")).await.unwrap();
-    let told: Vec<String> =
+    let observed: Vec<String> =
         follower.resync(&store.snapshot(), &Definitions::default()).iter().map(describe).collect();
-    assert_eq!(told, ["changed changed", "new created", "gone deleted"]);
+    assert_eq!(observed, ["changed changed", "new created", "gone deleted"]);
     assert_eq!(follower.resync(&store.snapshot(), &Definitions::default()).len(), 0);
     running.stop().await;
 }

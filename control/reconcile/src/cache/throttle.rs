@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// Number of batches sent without delay after a quiet period ...
 const BURST: u32 = 16;
 /// ... after which one more is allowed per this interval.
-const EVERY: Duration = Duration::from_millis(2);
+const REFILL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Decides when the next batch may be sent.
 #[derive(Debug)]
@@ -26,8 +26,8 @@ impl Throttle {
 
     /// Records a sent batch, and returns when the next may be sent. Changes until then are coalesced.
     pub(super) fn spend(&mut self, now: Instant) -> Instant {
-        self.spent = self.spent.max(now) + EVERY;
-        self.spent.checked_sub(EVERY * BURST).unwrap_or(now)
+        self.spent = self.spent.max(now) + REFILL_INTERVAL;
+        self.spent.checked_sub(REFILL_INTERVAL * BURST).unwrap_or(now)
     }
 }
 
@@ -46,8 +46,8 @@ mod tests {
         for _ in 0..100 {
             now = throttle.spend(now);
         }
-        assert_eq!(now - start, EVERY * 100);
-        now += EVERY * BURST;
+        assert_eq!(now - start, REFILL_INTERVAL * 100);
+        now += REFILL_INTERVAL * BURST;
         for _ in 0..BURST {
             assert!(throttle.spend(now) <= now, "it has rested");
         }

@@ -21,7 +21,7 @@ const TEXTS_MAX: usize = 10;
 /// ... unless they are further apart than this.
 const TEXTS_WINDOW: Duration = Duration::from_secs(600);
 /// Capacity of each cache; the oldest entries are evicted.
-const REMEMBERED_MAX: usize = 4096;
+const CACHE_CAPACITY: usize = 4096;
 /// Kubernetes' prefix for the latest message of a combined event.
 const COMBINED: &str = "(combined from similar events): ";
 
@@ -37,9 +37,9 @@ pub(super) enum Decision {
 /// Tracks recently recorded events.
 #[derive(Debug, Default)]
 pub(super) struct Correlator {
-    budgets: Memory<(&'static str, String), Budget>,
-    texts: Memory<SimilarKey, Messages>,
-    told: Memory<(SimilarKey, String), Recorded>,
+    budgets: LruCache<(&'static str, String), Budget>,
+    texts: LruCache<SimilarKey, Messages>,
+    recorded: LruCache<(SimilarKey, String), Recorded>,
     names: Names,
 }
 
@@ -100,10 +100,10 @@ impl Correlator {
         }
         let name = self.names.next(occurrence.about.name.as_deref().unwrap_or_default(), now);
         let new = Recorded { name, first: now, count: 0 };
-        let told = self.told.entry((similar, text), new);
-        told.count = told.count.saturating_add(1);
-        let decision = if told.count == 1 { Decision::Create } else { Decision::CountUp };
-        Some((decision, event(&occurrence, told.name.clone(), told.first, now, told.count)))
+        let recorded = self.recorded.entry((similar, text), new);
+        recorded.count = recorded.count.saturating_add(1);
+        let decision = if recorded.count == 1 { Decision::Create } else { Decision::CountUp };
+        Some((decision, event(&occurrence, recorded.name.clone(), recorded.first, now, recorded.count)))
     }
 }
 
@@ -143,22 +143,22 @@ impl Messages {
 
 /// A map that evicts the least recently used entries.
 #[derive(Debug)]
-struct Memory<K, V> {
+struct LruCache<K, V> {
     entries: HashMap<K, (u64, V)>,
     order: BTreeMap<u64, K>,
     clock: u64,
 }
 
-impl<K, V> Default for Memory<K, V> {
+impl<K, V> Default for LruCache<K, V> {
     fn default() -> Self {
-        Memory { entries: HashMap::new(), order: BTreeMap::new(), clock: 0 }
+        LruCache { entries: HashMap::new(), order: BTreeMap::new(), clock: 0 }
     }
 }
 
-impl<K: Clone + Eq + std::hash::Hash, V> Memory<K, V> {
+impl<K: Clone + Eq + std::hash::Hash, V> LruCache<K, V> {
     fn entry(&mut self, key: K, new: V) -> &mut V {
         self.clock += 1;
-        if self.entries.len() >= REMEMBERED_MAX
+        if self.entries.len() >= CACHE_CAPACITY
             && !self.entries.contains_key(&key)
             && let Some((_, oldest)) = self.order.pop_first()
         {
@@ -227,8 +227,9 @@ mod tests {
     #[test]
     fn an_object_has_a_budget_that_refills_slowly() {
         let mut correlator = Correlator::default();
-        let told = (0..100).filter_map(|_| correlator.correlate(occurrence("a", "R", "text"), at(1))).count();
-        assert_eq!(told, 25);
+        let recorded =
+            (0..100).filter_map(|_| correlator.correlate(occurrence("a", "R", "text"), at(1))).count();
+        assert_eq!(recorded, 25);
         assert!(correlator.correlate(occurrence("b", "R", "text"), at(1)).is_some());
         assert!(correlator.correlate(occurrence("a", "R", "text"), at(200)).is_none());
         assert!(correlator.correlate(occurrence("a", "R", "text"), at(302)).is_some());
@@ -236,11 +237,11 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let mut memory = Memory::default();
+        let mut memory = LruCache::default();
         for number in 0..10_000 {
             *memory.entry(number, 0) += 1;
         }
-        assert_eq!((memory.entries.len(), memory.order.len()), (REMEMBERED_MAX, REMEMBERED_MAX));
+        assert_eq!((memory.entries.len(), memory.order.len()), (CACHE_CAPACITY, CACHE_CAPACITY));
         assert_eq!(*memory.entry(9_999, 0), 1);
     }
 }
