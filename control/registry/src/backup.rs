@@ -26,7 +26,7 @@ impl Registry {
     /// A blob and its length, fetched from another member if it is missing or damaged. `None` if no reachable member
     /// has an intact copy.
     pub async fn open_blob(&self, digest: &Digest) -> io::Result<Option<(File, u64)>> {
-        if !self.ensure_sound(&RepositoryName::of_members(), digest).await {
+        if !self.ensure_intact(&RepositoryName::of_members(), digest).await {
             return Ok(None);
         }
         let file = File::open(self.blobs.path(digest))?;

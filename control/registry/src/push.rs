@@ -20,7 +20,7 @@ const WASM_CONFIG: &str = "application/vnd.wasm.config.v0+json";
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of imports stored per artifact, separately for supported and unsupported ones. It exceeds the number
 /// that nodes offer.
-const WANTS_MAX: usize = 128;
+const IMPORTS_MAX: usize = 128;
 
 /// A request to store a manifest.
 pub(crate) struct Pushed<'a> {
@@ -185,6 +185,6 @@ async fn imports(registry: &Registry, named: &Value) -> Vec<String> {
     let names = imports.iter().filter_map(|import| import.as_str()).filter(|import| !import.contains('\n'));
     // Each kind has its own limit, so that neither crowds the other out.
     let (offered, beyond): (Vec<_>, Vec<_>) = names.partition(|import| is_offered(import));
-    let kept = [beyond, offered].into_iter().flat_map(|names| names.into_iter().take(WANTS_MAX));
+    let kept = [beyond, offered].into_iter().flat_map(|names| names.into_iter().take(IMPORTS_MAX));
     kept.map(str::to_owned).collect()
 }

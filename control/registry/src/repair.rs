@@ -83,7 +83,7 @@ impl Registry {
     }
 
     /// As [`replication::ensure`], and replaces a copy that is damaged or cannot be read.
-    pub(crate) async fn ensure_sound(&self, name: &RepositoryName, digest: &Digest) -> bool {
+    pub(crate) async fn ensure_intact(&self, name: &RepositoryName, digest: &Digest) -> bool {
         let Registry { others, blobs, .. } = self;
         if touch(&blobs.path(digest)) {
             match self.verify(digest).await {
@@ -117,8 +117,9 @@ impl Registry {
         let mut rounds = 1..ROUNDS_MAX;
         let given = loop {
             let (here, _) = self.gather(leaving.filter(|_| answers)).await?;
-            let give = |address| replication::give(&self.others, address, &self.blobs, &name, &here);
-            let given = join_all(staying.iter().map(String::as_str).map(give)).await;
+            let upload_missing =
+                |address| replication::upload_missing(&self.others, address, &self.blobs, &name, &here);
+            let given = join_all(staying.iter().map(String::as_str).map(upload_missing)).await;
             // A blob that was found damaged has been removed, and another member may have an intact copy.
             if here.iter().all(|digest| self.blobs.path(digest).exists()) || rounds.next().is_none() {
                 break given;
@@ -154,11 +155,12 @@ impl Registry {
     async fn gather(&self, needed: Option<&str>) -> Result<(Vec<Digest>, usize), String> {
         let named = self.named_blobs().await?;
         let (mut here, name) = (Vec::with_capacity(named.len()), RepositoryName::of_members());
-        let (mut givers, mut missing) = (self.others.addresses(), 0);
+        let (mut sources, mut missing) = (self.others.addresses(), 0);
         for digest in named {
-            if replication::ensure_from(&self.others, &mut givers, &self.blobs, &name, &digest).await {
+            if replication::ensure_from(&self.others, &mut sources, &self.blobs, &name, &digest).await {
                 here.push(digest);
-            } else if let Some(needed) = needed.filter(|needed| !givers.iter().any(|giver| giver == needed)) {
+            } else if let Some(needed) = needed.filter(|needed| !sources.iter().any(|giver| giver == needed))
+            {
                 return Err(format!(
                     "cannot fetch registry blob {digest} from {needed}, which may have the only copy: try again"
                 ));

@@ -229,7 +229,7 @@ pub(super) async fn spread(
     for addresses in &groups {
         let mut giving = Vec::with_capacity(addresses.len());
         for address in addresses {
-            giving.push(give(others, address, blobs, name, digests));
+            giving.push(upload_missing(others, address, blobs, name, digests));
         }
         for (address, given) in addresses.iter().zip(join_all(giving).await) {
             match given {
@@ -249,7 +249,7 @@ pub(super) async fn spread(
 }
 
 /// Uploads the blobs that one member lacks. If it rejects one because the local copy is damaged, that copy is removed.
-pub(super) async fn give(
+pub(super) async fn upload_missing(
     others: &Arc<dyn PeerRegistries>,
     address: &str,
     blobs: &Blobs,

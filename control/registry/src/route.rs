@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_with_slashes_are_told_from_the_words_after_them() {
+    fn names_with_slashes_are_separated_from_the_operation() {
         let name = RepositoryName::parse("a/blobs/manifests").expect("valid");
         let reference = Reference::parse("v1").expect("valid");
         assert_eq!(

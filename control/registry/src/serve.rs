@@ -262,7 +262,7 @@ impl Call<'_> {
         } else if is_head {
             replication::ensure_promptly(others, blobs, name, digest).await
         } else if is_whole {
-            self.registry.ensure_sound(name, digest).await
+            self.registry.ensure_intact(name, digest).await
         } else {
             replication::ensure(others, blobs, name, digest).await
         };

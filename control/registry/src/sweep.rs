@@ -19,7 +19,7 @@ use crate::{Registry, catalog};
 /// Interval between sweeps.
 const PERIOD: Duration = Duration::from_secs(3600);
 /// Blobs touched within this time are retained.
-const YOUNG: Duration = Duration::from_secs(3600);
+const GRACE_PERIOD: Duration = Duration::from_secs(3600);
 /// How often a member checks for blobs that were released through another member.
 const RELEASE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -27,7 +27,7 @@ impl Registry {
     pub(crate) async fn sweep_hourly(&self) {
         loop {
             tokio::time::sleep(PERIOD).await;
-            report(self.sweep(YOUNG).await);
+            report(self.sweep(GRACE_PERIOD).await);
         }
     }
 

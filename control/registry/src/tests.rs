@@ -59,9 +59,9 @@ async fn fixture(limits: Limits) -> Fixture {
 }
 
 /// Registries of other members in this process; one that is `None` cannot be reached.
-struct Near(Vec<Option<Registry>>);
+struct LocalPeers(Vec<Option<Registry>>);
 
-impl PeerRegistries for Near {
+impl PeerRegistries for LocalPeers {
     fn addresses(&self) -> Vec<String> {
         (0..self.0.len()).map(|place| place.to_string()).collect()
     }
@@ -85,8 +85,8 @@ impl PeerRegistries for Near {
 
 impl Fixture {
     /// This member's registry, with the given peers.
-    fn beside(&self, others: Vec<Option<Registry>>) -> Registry {
-        Registry { others: Arc::new(Near(others)), ..self.registry.clone() }
+    fn with_peers(&self, others: Vec<Option<Registry>>) -> Registry {
+        Registry { others: Arc::new(LocalPeers(others)), ..self.registry.clone() }
     }
 
     async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Response<Body> {
@@ -283,13 +283,13 @@ async fn referrers_are_listed_and_filtered() {
 #[tokio::test]
 async fn what_a_manifest_names_is_on_a_majority_of_the_members() {
     let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
-    own.registry = own.beside(vec![None, Some(near.registry.clone())]);
+    own.registry = own.with_peers(vec![None, Some(near.registry.clone())]);
     own.push_app("v1").await;
     let path = format!("/v2/app/blobs/{}", Digest::of(b"\0asm"));
     assert_eq!(text(near.send("GET", &path, &[], b"").await).await, "\0asm");
 
     // With two of three members down, it accepts nothing that it might lose.
-    own.registry = own.beside(vec![None, None]);
+    own.registry = own.with_peers(vec![None, None]);
     own.push_blob(b"other").await;
     let answer = own.put("app/manifests/v2", &image(b"other")).await;
     assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
@@ -302,11 +302,11 @@ async fn a_member_fetches_a_blob_that_it_lacks_and_keeps_it() {
     let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
     let digest = near.push_blob(b"content").await;
     let path = format!("/v2/app/blobs/{digest}");
-    own.registry = own.beside(vec![None, Some(near.registry.clone())]);
+    own.registry = own.with_peers(vec![None, Some(near.registry.clone())]);
     let from_member = own.send("GET", &format!("{path}?from=member"), &[], b"").await;
     assert_eq!(from_member.status(), StatusCode::NOT_FOUND, "members do not ask in circles");
     assert_eq!(text(own.send("GET", &path, &[], b"").await).await, "content");
-    own.registry = own.beside(vec![None, None]);
+    own.registry = own.with_peers(vec![None, None]);
     assert_eq!(text(own.send("GET", &path, &[], b"").await).await, "content");
     let absent = format!("/v2/app/blobs/{}", Digest::of(b"absent"));
     assert_eq!(own.send("GET", &absent, &[], b"").await.status(), StatusCode::NOT_FOUND);
@@ -356,7 +356,7 @@ async fn repositories_and_tags_are_listed_in_pages_and_deleted() {
 }
 
 #[tokio::test]
-async fn images_for_docker_are_told_from_webassembly() {
+async fn docker_images_are_distinguished_from_webassembly() {
     let fixture = fixture(Limits::default()).await;
     let push = async |tag: &str, manifest: Value| {
         assert_eq!(
@@ -414,7 +414,7 @@ async fn a_damaged_blob_keeps_no_other_from_the_members_that_stay() {
     let mut blobs = [Digest::of(b"{}"), Digest::of(b"\0asm")];
     blobs.sort_by(|a, b| a.as_str().cmp(b.as_str()));
     std::fs::write(own.registry.blobs.path(&blobs[0]), "damaged").expect("written");
-    own.registry = own.beside(vec![Some(near.registry.clone())]);
+    own.registry = own.with_peers(vec![Some(near.registry.clone())]);
     own.registry.do_without(None, true).await.expect("it may leave");
     assert_eq!(blobs.map(|digest| near.registry.blobs.path(&digest).exists()), [false, true]);
 }
@@ -426,15 +426,15 @@ async fn a_damaged_blob_is_replaced_by_that_of_the_member_that_leaves() {
     own.push_app("v1").await;
     let digest = leaving.push_blob(b"\0asm").await;
     std::fs::write(own.registry.blobs.path(&digest), "damaged").expect("written");
-    own.registry = own.beside(vec![Some(leaving.registry.clone()), Some(new.registry.clone())]);
+    own.registry = own.with_peers(vec![Some(leaving.registry.clone()), Some(new.registry.clone())]);
     own.registry.do_without(Some("0"), true).await.expect("it may leave");
     for member in [&own, &new] {
         assert_eq!(std::fs::read(member.registry.blobs.path(&digest)).expect("it is there"), b"\0asm");
     }
 }
 
-/// Like [`Near`], but the first member never responds. Counts the requests that time out.
-struct BlackHole(Near, Arc<std::sync::atomic::AtomicUsize>);
+/// Like [`LocalPeers`], but the first member never responds. Counts the requests that time out.
+struct BlackHole(LocalPeers, Arc<std::sync::atomic::AtomicUsize>);
 
 impl PeerRegistries for BlackHole {
     fn addresses(&self) -> Vec<String> {
@@ -460,7 +460,7 @@ async fn a_push_does_not_wait_for_a_black_holed_member() {
     let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
     let timeouts = Arc::default();
     own.registry.others =
-        Arc::new(BlackHole(Near(vec![None, Some(near.registry.clone())]), Arc::clone(&timeouts)));
+        Arc::new(BlackHole(LocalPeers(vec![None, Some(near.registry.clone())]), Arc::clone(&timeouts)));
     let layer = Digest::of(b"\0asm");
     let missing = own.send("HEAD", &format!("/v2/app/blobs/{layer}"), &[], b"").await;
     assert_eq!(missing.status(), StatusCode::NOT_FOUND);

@@ -109,7 +109,7 @@ async fn other_members_remove_the_blobs_of_a_deleted_manifest() {
     let directory = tempfile::tempdir().unwrap();
     let other = Registry::open(directory.path(), fixture.store.clone(), Arc::new(NoPeers), Limits::default())
         .unwrap();
-    fixture.registry = fixture.beside(vec![Some(other.clone())]);
+    fixture.registry = fixture.with_peers(vec![Some(other.clone())]);
     let (digest, copy) = (fixture.push_app("v1").await, other.blobs.path(&Digest::of(b"\0asm")));
     fixture.send("DELETE", &format!("/v2/app/manifests/{digest}"), &[], b"").await;
     assert!(copy.exists() && !fixture.has_blob(b"\0asm"));

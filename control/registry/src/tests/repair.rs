@@ -7,7 +7,7 @@ use super::*;
 /// A member whose copy of the layer is damaged, and another with an intact copy.
 async fn damaged() -> (Fixture, Fixture, Digest) {
     let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
-    own.registry = own.beside(vec![Some(near.registry.clone())]);
+    own.registry = own.with_peers(vec![Some(near.registry.clone())]);
     own.push_app("v1").await;
     let digest = Digest::of(b"\0asm");
     std::fs::write(own.registry.blobs.path(&digest), "\0asn").expect("written");
@@ -52,7 +52,7 @@ async fn a_backup_gets_another_copy_of_a_damaged_blob() {
 #[tokio::test]
 async fn the_only_copy_of_a_damaged_blob_is_not_served_and_can_be_pushed_again() {
     let (mut own, _near, digest) = damaged().await;
-    own.registry = own.beside(Vec::new());
+    own.registry = own.with_peers(Vec::new());
     let path = format!("/v2/app/blobs/{digest}");
     for method in ["GET", "HEAD"] {
         assert_eq!(own.send(method, &path, &[], b"").await.status(), StatusCode::NOT_FOUND);
@@ -74,7 +74,7 @@ async fn damage_that_another_member_finds_is_repaired() {
 #[tokio::test]
 async fn a_member_fetches_the_blobs_of_a_push_that_it_missed() {
     let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
-    own.registry = own.beside(vec![Some(near.registry.clone())]);
+    own.registry = own.with_peers(vec![Some(near.registry.clone())]);
     let replicate = async {
         near.push_app("v1").await;
         let pushed = near.store.snapshot();
