@@ -84,12 +84,12 @@ pub fn apply(
     config: &str,
     on_conflict: OnConflict,
 ) -> Result<Applied, ApplyError> {
-    let before = accounts(writer, live);
+    let before = managed_before(writer, live);
     let outcome = attempt(writer, live, &before, config, on_conflict);
     let (object, managed) = match outcome {
         Err(ApplyError::Conflicts(conflicts)) if writer.manager == KUBECTL => {
             let allowed = last_applied::own_fields(live.object, writer.shape());
-            match conflicts.but_for(&allowed) {
+            match conflicts.except(&allowed) {
                 Some(rest) => return Err(ApplyError::Conflicts(rest)),
                 None => attempt(writer, live, &before, config, OnConflict::Take)?,
             }
@@ -120,7 +120,7 @@ pub fn overlay(schema: Option<MessageRef<'_>>, live: &str, config: &str) -> Resu
 }
 
 /// The managed fields before the apply. If there are none, one manager owns all existing fields.
-fn accounts(writer: &Writer<'_>, live: Live<'_>) -> Managed {
+fn managed_before(writer: &Writer<'_>, live: Live<'_>) -> Managed {
     match live.managed.and_then(Managed::read) {
         Some(managed) if !managed.entries.is_empty() => managed,
         _ => {

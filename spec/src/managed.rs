@@ -92,7 +92,7 @@ impl<'a> Writer<'a> {
 
     /// Whether this write is tracked. As upstream, the scheduler's and the namespace controller's decisions have no
     /// owner.
-    fn is_accounted(&self) -> bool {
+    fn is_tracked(&self) -> bool {
         !matches!(self.target, Target::Binding | Target::Finalize)
     }
 
@@ -183,7 +183,7 @@ pub fn after_update<'m>(
     };
     let is_same = old == new;
     let before = match replaced {
-        None if is_same || !writer.is_accounted() => return stored.map(Cow::Borrowed),
+        None if is_same || !writer.is_tracked() => return stored.map(Cow::Borrowed),
         None => Cow::Borrowed(stored?),
         Some(managed) => Cow::Owned(to_text(&managed)?),
     };

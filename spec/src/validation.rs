@@ -191,7 +191,7 @@ impl<'a> Unique<'a> {
 }
 
 /// Reports a percentage above 100.
-pub(crate) fn at_most_all(path: &Path<'_>, value: &IntOrString, errors: &mut FieldErrors) {
+pub(crate) fn at_most_100_percent(path: &Path<'_>, value: &IntOrString, errors: &mut FieldErrors) {
     if let IntOrString::String(text) = value
         && percent(text).is_some_and(|percent| percent > 100)
     {

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_configurations_are_told_what_is_wrong() {
+    fn invalid_configurations_are_rejected() {
         check_invalid::<ValidatingWebhookConfiguration>(
             "{metadata: {name: a}, webhooks: [{name: a, sideEffects: Some, timeoutSeconds: 60, failurePolicy: Wait}]}",
             expect![[r#"

@@ -90,7 +90,7 @@ impl Builder {
             }
             Additional::Of(values) => return Type::Map(Box::new(self.kind(values))),
             Additional::Any if node.properties.is_empty() => return Type::Map(Box::new(Type::Json)),
-            Additional::Any | Additional::Forbidden | Additional::Unsaid => {}
+            Additional::Any | Additional::Forbidden | Additional::Unspecified => {}
         }
         let position = self.reserve();
         let mut fields = self.fields(node);

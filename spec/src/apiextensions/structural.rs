@@ -65,7 +65,7 @@ pub(super) enum Kind {
 pub(super) enum Additional {
     /// Not specified.
     #[default]
-    Unsaid,
+    Unspecified,
     /// Additional properties are rejected, not pruned.
     Forbidden,
     /// Any value is allowed.
@@ -160,7 +160,7 @@ impl Node {
     pub(super) fn field(&self, name: &str) -> Option<&Node> {
         self.properties.get(name).or(match &self.additional {
             Additional::Of(values) => Some(values),
-            Additional::Any | Additional::Forbidden | Additional::Unsaid => None,
+            Additional::Any | Additional::Forbidden | Additional::Unspecified => None,
         })
     }
 
@@ -186,7 +186,7 @@ impl Node {
     }
 
     /// The length in bytes of the longest string in `enum`, if there is one.
-    pub(super) fn longest_word(&self) -> Option<u64> {
+    pub(super) fn longest_enum_value(&self) -> Option<u64> {
         self.checks
             .one_of_values
             .iter()
@@ -214,7 +214,7 @@ impl Node {
     fn inside(&self) -> impl Iterator<Item = &Node> {
         let values = match &self.additional {
             Additional::Of(values) => Some(&**values),
-            Additional::Any | Additional::Forbidden | Additional::Unsaid => None,
+            Additional::Any | Additional::Forbidden | Additional::Unspecified => None,
         };
         self.properties.values().chain(self.items.as_deref()).chain(values)
     }

@@ -118,7 +118,7 @@ fn an_object_is_pruned_and_filled_in() {
 }
 
 #[test]
-fn a_broken_object_is_told_what_is_wrong() {
+fn an_invalid_object_is_rejected() {
     let kind = kind(SPEC);
     for (spec, expected) in [
         ("{}", expect![[r#"Widget.example.com "a" is invalid: spec.size: Required value"#]]),

@@ -40,7 +40,7 @@ impl Conflicts {
     }
 
     /// The conflicts that remain after excluding the `allowed` fields.
-    pub(super) fn but_for(self, allowed: &FieldSet) -> Option<Conflicts> {
+    pub(super) fn except(self, allowed: &FieldSet) -> Option<Conflicts> {
         let rest = self.owners.into_iter().map(|(owner, fields)| (owner, fields.difference(allowed)));
         Conflicts::of(rest.collect())
     }

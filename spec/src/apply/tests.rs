@@ -123,7 +123,7 @@ fn an_object_is_made_and_its_manager_owns_what_it_named() {
 }
 
 #[test]
-fn conflicts_are_told_as_upstream_tells_them() {
+fn conflicts_have_upstreams_messages() {
     let mut state = State::default();
     state.ok("one", spec(json!({"replicas": 1, "paused": true})));
     state.update("kubectl", spec(json!({"replicas": 2, "paused": true})));
@@ -283,7 +283,7 @@ fn status_is_applied_through_its_own_path() {
 }
 
 #[test]
-fn what_nobody_accounted_for_belongs_to_who_was_there_before() {
+fn untracked_fields_belong_to_before_first_apply() {
     let mut state = State { object: Some(spec(json!({"replicas": 1, "paused": true}))), managed: None };
     let conflict = state.refused("a", spec(json!({"replicas": 2})));
     assert!(

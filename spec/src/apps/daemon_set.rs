@@ -62,7 +62,7 @@ impl Resource for DaemonSet {
 
     fn validate_update(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
         let selector = |set: &Self| set.spec.as_ref().map(|spec| spec.selector.clone());
-        workload::selector_stays(target, selector(self).as_ref(), selector(old).as_ref(), errors);
+        workload::selector_is_immutable(target, selector(self).as_ref(), selector(old).as_ref(), errors);
         if let (Target::Status, Some(status)) = (target, &self.status) {
             validate_status(status, errors);
         }
@@ -148,7 +148,7 @@ fn validate_strategy(strategy: &DaemonSetUpdateStrategy, errors: &mut FieldError
     let surge = rolling.max_surge.as_ref().unwrap_or(&zero);
     for (path, share) in [(&unavailable_path, unavailable), (&surge_path, surge)] {
         validation::nonnegative_or_percent(path, share, errors);
-        validation::at_most_all(path, share, errors);
+        validation::at_most_100_percent(path, share, errors);
     }
     match (validation::count_or_percent(unavailable) > 0, validation::count_or_percent(surge) > 0) {
         (true, true) => {

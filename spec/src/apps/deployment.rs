@@ -73,7 +73,7 @@ impl Resource for Deployment {
 
     fn validate_update(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
         let selector = |object: &'_ Self| object.spec.as_ref().map(|spec| spec.selector.clone());
-        workload::selector_stays(target, selector(self).as_ref(), selector(old).as_ref(), errors);
+        workload::selector_is_immutable(target, selector(self).as_ref(), selector(old).as_ref(), errors);
         if let (Target::Status, Some(status)) = (target, &self.status) {
             validate_status(status, errors);
         }
@@ -154,7 +154,7 @@ fn validate_rolling(rolling: &RollingUpdateDeployment, path: &Path<'_>, errors: 
         let shown = validation::shown_port(unavailable);
         errors.invalid(&unavailable_path, shown, "may not be 0 when `maxSurge` is 0");
     }
-    validation::at_most_all(&unavailable_path, unavailable, errors);
+    validation::at_most_100_percent(&unavailable_path, unavailable, errors);
 }
 
 fn validate_deadline(spec: &DeploymentSpec, errors: &mut FieldErrors) {

@@ -45,7 +45,7 @@ impl Resource for ReplicaSet {
 
     fn validate_update(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
         let selector = |object: &'_ Self| object.spec.as_ref().map(|spec| spec.selector.clone());
-        workload::selector_stays(target, selector(self).as_ref(), selector(old).as_ref(), errors);
+        workload::selector_is_immutable(target, selector(self).as_ref(), selector(old).as_ref(), errors);
         if let (Target::Status, Some(status)) = (target, &self.status) {
             validate_status(status, errors);
         }

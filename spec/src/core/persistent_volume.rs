@@ -69,7 +69,7 @@ impl Resource for PersistentVolume {
         validation::required_word(&policy, spec.persistent_volume_reclaim_policy.as_ref(), known, errors);
         let mode = SPEC.child("volumeMode");
         validation::required_word(&mode, spec.volume_mode.as_ref(), &["Block", "Filesystem"], errors);
-        validate_place(spec, errors);
+        validate_source(spec, errors);
     }
 
     fn validate_update(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
@@ -134,7 +134,7 @@ impl Resource for PersistentVolume {
 }
 
 /// Validates the volume source and the node affinity.
-fn validate_place(spec: &PersistentVolumeSpec, errors: &mut FieldErrors) {
+fn validate_source(spec: &PersistentVolumeSpec, errors: &mut FieldErrors) {
     if source(spec) == PersistentVolumeSpec::default() {
         errors.required(&SPEC, "must specify a volume type");
     }

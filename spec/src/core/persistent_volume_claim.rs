@@ -238,7 +238,7 @@ mod tests {
     const CLAIM: &str = "{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
 
     #[test]
-    fn broken_claims_are_told_what_is_wrong() {
+    fn invalid_claims_are_rejected() {
         check_invalid::<PersistentVolumeClaim>(
             "{metadata: {name: a}}",
             expect![[r#"

@@ -111,7 +111,7 @@ impl Resource for Pod {
     fn set_defaults(&mut self) {
         defaults::pod(self);
         if let Some(status) = &mut self.status {
-            agree_on_addresses(status);
+            sync_addresses(status);
         }
     }
 
@@ -131,8 +131,8 @@ impl Resource for Pod {
         match target {
             // Binding writes a node into the spec and a condition into the status.
             Target::Binding => return,
-            Target::EphemeralContainers => return ephemeral::keep_all_else(self, old),
-            Target::RESIZE => return resize::keep_all_else(self, old),
+            Target::EphemeralContainers => return ephemeral::reset_other_fields(self, old),
+            Target::RESIZE => return resize::reset_other_fields(self, old),
             Target::Status => {}
             _ => {
                 if let Some((spec, old)) = self.spec.as_mut().zip(old.spec.as_ref()) {
@@ -236,7 +236,7 @@ pub fn is_gated(spec: &PodSpec) -> bool {
 }
 
 /// Keeps `podIP` and the first of `podIPs` equal, whichever was written. If they differ, `podIP` wins.
-fn agree_on_addresses(status: &mut PodStatus) {
+fn sync_addresses(status: &mut PodStatus) {
     let ip = status.pod_ip.clone().filter(|ip| !ip.is_empty());
     match (ip, status.pod_ips.as_deref().unwrap_or_default()) {
         (Some(ip), listed) if listed.first().is_none_or(|first| first.ip != ip) => {

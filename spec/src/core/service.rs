@@ -91,7 +91,7 @@ fn is_external(spec: &ServiceSpec) -> bool {
 }
 
 /// True when a load balancer needs health checks to find the nodes that have the Service's pods.
-fn is_checked_by_balancer(spec: &ServiceSpec) -> bool {
+fn needs_health_check_port(spec: &ServiceSpec) -> bool {
     service_type(spec) == ServiceType::LoadBalancer
         && spec.external_traffic_policy.as_deref() == Some("Local")
 }
@@ -135,8 +135,8 @@ impl Resource for Service {
         let load_balancer = Some(LoadBalancerStatus::default());
         self.status = Some(ServiceStatus { load_balancer, ..ServiceStatus::default() });
         let spec = self.spec.get_or_insert_default();
-        give_families(spec);
-        update::agree_on_addresses(spec, None);
+        assign_ip_families(spec);
+        update::sync_addresses(spec, None);
     }
 
     fn prepare_update(&mut self, old: &Self, target: Target) {
@@ -149,7 +149,7 @@ impl Resource for Service {
             if spec.ip_family_policy.is_none() && service_type(spec) != ServiceType::ExternalName {
                 spec.ip_family_policy.clone_from(&old.ip_family_policy);
             }
-            give_families(spec);
+            assign_ip_families(spec);
             update::carry_over(spec, old);
             if let (Some(status), false) = (&mut self.status, service_type(spec) == ServiceType::LoadBalancer)
             {
@@ -206,7 +206,7 @@ impl Resource for Service {
 }
 
 /// IP families are assigned with the address and are not defaults, so the writer of the Service does not own them.
-fn give_families(spec: &mut ServiceSpec) {
+fn assign_ip_families(spec: &mut ServiceSpec) {
     if service_type(spec) != ServiceType::ExternalName {
         defaults::text(&mut spec.ip_family_policy, "SingleStack");
         if spec.ip_families.as_ref().is_none_or(Vec::is_empty) {

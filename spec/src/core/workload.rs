@@ -42,7 +42,7 @@ pub(crate) fn keep_unwritten<S: Clone, T: Clone>(target: Target, spec: (&mut S, 
 }
 
 /// The selector is immutable, because it determines which pods the object owns.
-pub(crate) fn selector_stays(
+pub(crate) fn selector_is_immutable(
     target: Target,
     new: Option<&LabelSelector>,
     old: Option<&LabelSelector>,
@@ -106,7 +106,7 @@ pub(crate) fn selector_and_template(
         Some(template) => {
             fits(chosen, template, &path, errors);
             validate_template(template, &path, errors);
-            lives_on(template, &path, errors);
+            runs_indefinitely(template, &path, errors);
         }
     }
 }
@@ -128,7 +128,7 @@ pub(crate) fn fits(
 }
 
 /// The pods must run indefinitely: `restartPolicy: Always` and no deadline.
-fn lives_on(template: &PodTemplateSpec, path: &Path<'_>, errors: &mut FieldErrors) {
+fn runs_indefinitely(template: &PodTemplateSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let Some(spec) = &template.spec else { return };
     let path = path.child("spec");
     if let Some(policy) = spec.restart_policy.as_ref().filter(|policy| *policy != "Always") {

@@ -44,7 +44,7 @@ impl Writer<'_> {
                 self.value(message, &field.kind, depth + 1)?;
             }
             let value = &self.out[before_value..];
-            if !is_left_out(field, value) || depth <= 1 && ends_accounting(field, value) {
+            if !is_left_out(field, value) || depth <= 1 && clears_managed_fields(field, value) {
                 written |= 1 << position;
             } else if written & 1 << position == 0 {
                 self.out.truncate(before_key);
@@ -155,7 +155,7 @@ fn is_left_out(field: &Field, value: &str) -> bool {
 }
 
 /// In an object's own metadata, an empty `managedFields` list is a request to clear them.
-fn ends_accounting(field: &Field, value: &str) -> bool {
+fn clears_managed_fields(field: &Field, value: &str) -> bool {
     value == "[]" && &*field.name == "managedFields"
 }
 

@@ -71,7 +71,7 @@ impl Start {
 
 impl Inside {
     /// The state inside an object or array whose first members precede the cursor's text.
-    pub(crate) fn going_on() -> Inside {
+    pub(crate) fn continued() -> Inside {
         Inside { first: false }
     }
 }

@@ -138,7 +138,7 @@ fn a_change_takes_its_fields_from_others() {
 }
 
 #[test]
-fn status_is_accounted_apart() {
+fn status_is_tracked_separately() {
     let old = deployment();
     let made = after_create(&writer("maker"), &old.to_string());
     let mut new = old.clone();
@@ -210,7 +210,7 @@ fn the_oldest_updates_are_merged_when_there_are_too_many() {
 }
 
 #[test]
-fn items_that_cannot_be_told_apart_are_owned_as_one() {
+fn items_with_duplicate_keys_are_owned_as_one() {
     let old = json!({"spec": {"template": {"spec": {"containers": [
         {"name": "a", "image": "1"}, {"name": "a", "image": "2"}, {"name": "b"}]}}}});
     let mut new = old.clone();
@@ -286,8 +286,8 @@ proptest! {
             let read = |members: &[level::Member<'_>]| {
                 members.iter().find(|member| member.name == name).map(|member| member.value.to_owned())
             };
-            let told_apart = read(&before) != read(&after);
-            prop_assert_eq!(told_apart, old.get(name) != new.get(name), "{} in {} and {}", name, old, new);
+            let differs = read(&before) != read(&after);
+            prop_assert_eq!(differs, old.get(name) != new.get(name), "{} in {} and {}", name, old, new);
         }
     }
 

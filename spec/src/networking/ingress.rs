@@ -204,7 +204,7 @@ spec:
 ";
 
     #[test]
-    fn broken_ingresses_are_told_what_is_wrong() {
+    fn invalid_ingresses_are_rejected() {
         check_invalid::<Ingress>(
             "{metadata: {name: web}, spec: {}}",
             expect!["spec: Invalid value: {}: either `defaultBackend` or `rules` must be specified"],

@@ -191,7 +191,7 @@ spec:
     }
 
     #[test]
-    fn broken_policies_are_told_what_is_wrong() {
+    fn invalid_policies_are_rejected() {
         check_invalid::<NetworkPolicy>(
             "
 metadata: {name: web}

@@ -141,14 +141,14 @@ impl<'k> Schemas<'k> {
             };
             text["enum"] = json!(words);
         }
-        let mut beside = Value::Object(facts(field).into_iter().collect());
-        self.describe(&mut beside, message.name(), &field.name);
-        let Value::Object(beside) = beside else { return value };
+        let mut siblings = Value::Object(facts(field).into_iter().collect());
+        self.describe(&mut siblings, message.name(), &field.name);
+        let Value::Object(siblings) = siblings else { return value };
         // `$ref` allows no sibling keywords, so it is wrapped in `allOf`.
-        let is_reference = value.get("$ref").is_some() && !beside.is_empty();
+        let is_reference = value.get("$ref").is_some() && !siblings.is_empty();
         let value = if is_reference { json!({ "allOf": [value] }) } else { value };
         let Value::Object(mut property) = value else { return value };
-        property.extend(beside);
+        property.extend(siblings);
         Value::Object(property)
     }
 

@@ -32,7 +32,7 @@ pub(super) fn apply(current: Value, patch: Value) -> Result<Value, PatchError> {
     let mut costs = Costs { depth: depth(&current, &mut 0), ..Costs::default() };
     let mut patched = current;
     for operation in operations.0 {
-        let operation = as_meant(&patched, operation);
+        let operation = make_lenient(&patched, operation);
         costs.add(&patched, &operation)?;
         if is_absent_as_tested(&patched, &operation) {
             continue;
@@ -45,7 +45,7 @@ pub(super) fn apply(current: Value, patch: Value) -> Result<Value, PatchError> {
 
 /// Kubernetes is more lenient than the RFC, and scripts rely on it: `replace` sets a missing field, and an index may
 /// count from the end.
-fn as_meant(object: &Value, mut operation: PatchOperation) -> PatchOperation {
+fn make_lenient(object: &Value, mut operation: PatchOperation) -> PatchOperation {
     match &mut operation {
         PatchOperation::Add(add) => count_from_end(object, &mut add.path, 1),
         PatchOperation::Remove(remove) => count_from_end(object, &mut remove.path, 0),

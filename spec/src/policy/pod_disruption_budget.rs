@@ -127,7 +127,7 @@ mod tests {
         "{metadata: {name: web}, spec: {minAvailable: 50%, selector: {matchLabels: {app: web}}}}";
 
     #[test]
-    fn broken_budgets_are_told_what_is_wrong() {
+    fn invalid_budgets_are_rejected() {
         check_invalid::<PodDisruptionBudget>(
             "{metadata: {name: web}, spec: {minAvailable: -1, maxUnavailable: 101%, \
              unhealthyPodEvictionPolicy: Never, selector: {matchExpressions: [{key: a, operator: In}]}}}",

@@ -35,7 +35,7 @@ pub struct Split<'a> {
 }
 
 /// The managed fields of a stored object and the bytes after them; `None` if it has none.
-fn account(stored: &[u8]) -> Option<(&[u8], &[u8])> {
+fn managed_fields(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = stored.strip_prefix(MANAGED_PREFIX)?;
     let end = memchr::memchr(MANAGED_END[0], rest)?;
     Some((&rest[..end], &rest[end..]))
@@ -43,7 +43,7 @@ fn account(stored: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Separates a stored object from its managed fields.
 pub fn split(stored: &[u8]) -> Split<'_> {
-    let parts = account(stored).and_then(|(managed, rest)| {
+    let parts = managed_fields(stored).and_then(|(managed, rest)| {
         let managed = std::str::from_utf8(managed).ok()?;
         Some((managed, rest.strip_prefix(MANAGED_END)?))
     });
@@ -63,7 +63,7 @@ pub fn metadata(stored: &[u8]) -> &[u8] {
 /// The same without the managed fields.
 pub fn plain_metadata(stored: &[u8]) -> Cow<'_, [u8]> {
     let metadata = metadata(stored);
-    let Some((_, rest)) = account(stored) else { return Cow::Borrowed(metadata) };
+    let Some((_, rest)) = managed_fields(stored) else { return Cow::Borrowed(metadata) };
     let begin = stored.len() - rest.len() + MANAGED_END.len();
     let own = stored.get(begin..STORED_PREFIX.len() - 1 + metadata.len());
     Cow::Owned([b"{", own.unwrap_or_default()].concat())
@@ -85,10 +85,10 @@ fn end_of_metadata(stored: &[u8]) -> Option<usize> {
 
 /// A cursor inside the metadata of a stored object, after the managed fields, and the offset of the cursor's text.
 fn in_metadata(stored: &[u8]) -> Option<(Cursor<'_>, Inside, usize)> {
-    let account = account(stored).map(|(_, rest)| rest);
-    let metadata = account.or_else(|| stored.get(STORED_PREFIX.len() - 1..))?;
+    let managed_fields = managed_fields(stored).map(|(_, rest)| rest);
+    let metadata = managed_fields.or_else(|| stored.get(STORED_PREFIX.len() - 1..))?;
     let mut cursor = Cursor::new(std::str::from_utf8(metadata).ok()?);
-    let inside = if account.is_some() { Inside::going_on() } else { cursor.enter(0).ok()? };
+    let inside = if managed_fields.is_some() { Inside::continued() } else { cursor.enter(0).ok()? };
     Some((cursor, inside, stored.len() - metadata.len()))
 }
 
@@ -127,7 +127,7 @@ pub fn text_at<'s>(stored: &'s [u8], path: &str) -> Option<Cow<'s, str>> {
         while cursor.key(&mut inside).ok()?.is_some() {
             cursor.skip(0).ok()?;
         }
-        inside = Inside::going_on();
+        inside = Inside::continued();
     }
     let mut wanted = names.next()?;
     while let Some(key) = cursor.key(&mut inside).ok()? {

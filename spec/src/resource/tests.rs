@@ -97,8 +97,11 @@ fn check_selection(kind: &Kind, object: &dyn Object, stored: &[u8], label: &str)
         [own.as_str(), "", "a"].iter().flat_map(|value| ["=", "!="].map(|is| [label, is, value].concat()))
     {
         let selector = FieldSelector::parse(&text, kind).unwrap();
-        let told = selector.matches_stored(stored);
-        assert!(told.is_none_or(|told| told == selector.matches(object)), "{kind:?} {text}");
+        let from_stored = selector.matches_stored(stored);
+        assert!(
+            from_stored.is_none_or(|from_stored| from_stored == selector.matches(object)),
+            "{kind:?} {text}"
+        );
     }
 }
 

@@ -38,7 +38,7 @@ impl Resource for PriorityClass {
     fn validate(&self, errors: &mut FieldErrors) {
         let name = self.metadata.name.as_deref().unwrap_or_default();
         if name.starts_with("system-") {
-            if let Some(why) = unlike_system(name, self) {
+            if let Some(why) = system_class_mismatch(name, self) {
                 let detail = format!(
                     "priority class names with 'system-' prefix are reserved for system use only. error: {why}"
                 );
@@ -89,7 +89,7 @@ impl Resource for PriorityClass {
 }
 
 /// Why a class with a reserved name does not match the system class of that name, if it does not.
-fn unlike_system(name: &str, class: &PriorityClass) -> Option<String> {
+fn system_class_mismatch(name: &str, class: &PriorityClass) -> Option<String> {
     let Some((_, value)) = SYSTEM.iter().find(|(known, _)| *known == name) else {
         return Some(format!("{name} is not a known system priority class"));
     };

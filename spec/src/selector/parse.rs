@@ -9,14 +9,14 @@ enum Token<'a> {
     Word(&'a str),
     Symbol(&'a str),
     /// Symbols that do not form an operator: `=!`.
-    Nonsense(&'a str),
+    Invalid(&'a str),
     End,
 }
 
 impl<'a> Token<'a> {
     fn text(self) -> &'a str {
         match self {
-            Token::Word(text) | Token::Symbol(text) | Token::Nonsense(text) => text,
+            Token::Word(text) | Token::Symbol(text) | Token::Invalid(text) => text,
             Token::End => "",
         }
     }
@@ -44,7 +44,7 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
             let longest =
                 (1..=2).rev().find_map(|n| text.get(at..at + n).filter(|part| SYMBOLS.contains(part)));
             at += longest.map_or(1, str::len);
-            tokens.push(longest.map_or(Token::Nonsense(&text[start..at]), Token::Symbol));
+            tokens.push(longest.map_or(Token::Invalid(&text[start..at]), Token::Symbol));
         } else {
             while at < bytes.len() && !is_special(bytes[at]) && !is_blank(bytes[at]) {
                 at += 1;

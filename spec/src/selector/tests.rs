@@ -134,7 +134,7 @@ fn strings_are_looked_up_in_the_stored_text_and_only_at_their_own_place() {
     let plain = br#"{"metadata":{"annotations":{"nodeName":"other","phase":"Failed"},"name":"q\"r"},"spec":{"containers":[{"name":"c"}],"hostNetwork":true,"nodeName":"own"},"status":{"phase":"Running"}}"#;
     let managed = crate::resource::join(plain.to_vec(), Some(r#"[{"name":"c"}]"#));
     let many = ["status.phase!=Failed"; 9].join(",");
-    for (text, told) in [
+    for (text, from_stored) in [
         ("", Some(true)),
         ("spec.nodeName=own", Some(true)),
         ("spec.nodeName=ow", Some(false)),
@@ -150,7 +150,11 @@ fn strings_are_looked_up_in_the_stored_text_and_only_at_their_own_place() {
         (&many, None),
     ] {
         let selector = FieldSelector::parse(text, kind_of::<Pod>()).unwrap();
-        assert_eq!([&plain[..], &managed].map(|stored| selector.matches_stored(stored)), [told; 2], "{text}");
+        assert_eq!(
+            [&plain[..], &managed].map(|stored| selector.matches_stored(stored)),
+            [from_stored; 2],
+            "{text}"
+        );
     }
 }
 

@@ -54,14 +54,14 @@ fn plain(name: &str) -> String {
 }
 
 /// Reads all types below one version's directory.
-pub(crate) fn read(folder: &Path) -> Types {
+pub(crate) fn read(directory: &Path) -> Types {
     let mut types = BTreeMap::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).unwrap() {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if let Some(found) = read_type(&std::fs::read_to_string(&path).unwrap()) {
                 types.insert(found.name.to_lowercase(), found);
             }

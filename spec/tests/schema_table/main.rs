@@ -17,8 +17,8 @@ use std::process::Command;
 
 #[test]
 fn checked_in_table_is_what_the_sources_say() {
-    let packages = protobuf::read(&source_folder("k8s-pb"));
-    let types = json::read(&source_folder("k8s-openapi").join("v1_36"));
+    let packages = protobuf::read(&source_directory("k8s-pb"));
+    let types = json::read(&source_directory("k8s-openapi").join("v1_36"));
     let declared = declared::read();
     let text = table::render(packages, &types, declared);
     expect_test::expect_file!["../../src/schema/table.txt"].assert_eq(&text);
@@ -26,7 +26,7 @@ fn checked_in_table_is_what_the_sources_say() {
 
 #[test]
 fn checked_in_descriptions_match_k8s_openapi() {
-    let text = descriptions::render(&source_folder("k8s-openapi").join("v1_36"));
+    let text = descriptions::render(&source_directory("k8s-openapi").join("v1_36"));
     expect_test::expect_file!["../../src/openapi/descriptions.txt"].assert_eq(&text);
 }
 
@@ -39,7 +39,7 @@ fn host() -> String {
 }
 
 /// The `src` directory of a dependency on this machine.
-fn source_folder(package: &str) -> PathBuf {
+fn source_directory(package: &str) -> PathBuf {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     // Packages for other platforms need not be on this machine.
     let output = Command::new(cargo)

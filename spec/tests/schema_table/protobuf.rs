@@ -65,12 +65,12 @@ pub(crate) enum Shape {
 
 /// Reads all packages below the crate's `src` directory.
 pub(crate) fn read(src: &Path) -> Vec<Package> {
-    PACKAGES.iter().map(|folder| read_package(src, folder)).collect()
+    PACKAGES.iter().map(|directory| read_package(src, directory)).collect()
 }
 
-fn read_package(src: &Path, folder: &str) -> Package {
-    let text = std::fs::read_to_string(src.join(folder).join("mod.rs")).unwrap();
-    let path: Vec<&str> = folder.split('/').collect();
+fn read_package(src: &Path, directory: &str) -> Package {
+    let text = std::fs::read_to_string(src.join(directory).join("mod.rs")).unwrap();
+    let path: Vec<&str> = directory.split('/').collect();
     let mut package = Package { name: upstream_package(&path), messages: Vec::new() };
     let (mut markers, mut attribute, mut open) = (Vec::new(), String::new(), false);
     for line in statements(&text) {

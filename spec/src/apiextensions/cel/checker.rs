@@ -26,7 +26,7 @@ pub(super) fn check<'n>(
     expression: &Expression,
     variables: &[(&str, Shape<'n>)],
 ) -> Result<Estimate<'n>, String> {
-    Checker { variables: variables.to_vec(), cost: 0 }.apart(expression)
+    Checker { variables: variables.to_vec(), cost: 0 }.check_separately(expression)
 }
 
 struct Checker<'e, 'n> {
@@ -43,7 +43,7 @@ impl<'e, 'n> Checker<'e, 'n> {
     }
 
     /// Checks a subexpression that is evaluated repeatedly or conditionally. The caller accounts for its cost.
-    fn apart(&mut self, expression: &'e Expression) -> Result<Estimate<'n>, String> {
+    fn check_separately(&mut self, expression: &'e Expression) -> Result<Estimate<'n>, String> {
         let outside = std::mem::take(&mut self.cost);
         let shape = self.shape(expression)?;
         Ok(Estimate { shape, cost: std::mem::replace(&mut self.cost, outside) })
@@ -114,7 +114,7 @@ impl<'e, 'n> Checker<'e, 'n> {
     fn call(&mut self, call: &'e CallExpr) -> Checked<'n> {
         let (mut operands, mut costs) = (Vec::new(), Vec::new());
         for operand in call.target.as_deref().into_iter().chain(&call.args) {
-            let estimate = self.apart(operand)?;
+            let estimate = self.check_separately(operand)?;
             operands.push(estimate.shape);
             costs.push(estimate.cost);
         }
@@ -146,9 +146,10 @@ impl<'e, 'n> Checker<'e, 'n> {
         let outside = self.variables.len();
         self.variables.push((&own.accu_var, start));
         self.variables.push((&own.iter_var, if range.name == "map" { key } else { item }));
-        let (condition, step) = (self.apart(&own.loop_cond)?, self.apart(&own.loop_step)?);
+        let (condition, step) =
+            (self.check_separately(&own.loop_cond)?, self.check_separately(&own.loop_step)?);
         self.count(condition.cost.saturating_add(step.cost).saturating_mul(range.size));
-        self.variables.push((&own.accu_var, gathered(step.shape, &range)));
+        self.variables.push((&own.accu_var, loop_result(step.shape, &range)));
         let result = self.shape(&own.result);
         self.variables.truncate(outside);
         result
@@ -163,14 +164,14 @@ impl<'e, 'n> Checker<'e, 'n> {
         self.variables.extend(names.iter().filter_map(syntax::name).zip(bound.iter().cloned()));
         let (mut turn, mut body) = (found.turn, Shape::plain(DYN));
         for part in parts {
-            let estimate = self.apart(part)?;
+            let estimate = self.check_separately(part)?;
             (turn, body) = (turn.saturating_add(estimate.cost), estimate.shape);
         }
         self.variables.truncate(outside);
         self.count(turn.saturating_mul(range.size).saturating_add(1));
         let operands = [range, bound[0].clone(), body];
         let result = Signature::read(found.signature).result(&operands);
-        Ok(gathered(result.ok_or_else(|| no_overload(call, &operands))?, &operands[0]))
+        Ok(loop_result(result.ok_or_else(|| no_overload(call, &operands))?, &operands[0]))
     }
 }
 
@@ -187,7 +188,7 @@ fn members<'n>(range: &Shape<'n>) -> Result<[Shape<'n>; 2], String> {
 }
 
 /// The result of a loop: a list or map that it builds has one item per iteration.
-fn gathered<'n>(result: Shape<'n>, range: &Shape<'_>) -> Shape<'n> {
+fn loop_result<'n>(result: Shape<'n>, range: &Shape<'_>) -> Shape<'n> {
     if result.inner.is_empty() { result } else { result.sized(range.size).computed() }
 }
 

@@ -82,17 +82,17 @@ impl Evaluation {
         // Ratcheting: an unchanged value was already checked, or predates the rule. Transition rules still run, because
         // they may require a change.
         let is_changed = !node.rules.is_empty() && old != Some(value);
-        let is_asked = |rule: &&Rule| match rule.is_transition() {
+        let applies = |rule: &&Rule| match rule.is_transition() {
             true => old.is_some() || rule.is_old_optional(),
             false => is_changed,
         };
         let (mut own, mut was) = (None, None);
-        for rule in node.rules.iter().filter(is_asked) {
+        for rule in node.rules.iter().filter(applies) {
             let mut run = |program: &Program| {
-                let bring = |value| self.0.bring(convert(value, node));
-                let own = own.get_or_insert_with(|| bring(value)).clone_as_boxed();
+                let charge_input = |value| self.0.charge_input(convert(value, node));
+                let own = own.get_or_insert_with(|| charge_input(value)).clone_as_boxed();
                 let old = old.filter(|_| program.reads_old);
-                let was = old.map(|old| was.get_or_insert_with(|| bring(old)).clone_as_boxed());
+                let was = old.map(|old| was.get_or_insert_with(|| charge_input(old)).clone_as_boxed());
                 self.0.run(
                     program,
                     own,

@@ -54,10 +54,10 @@ type CostCheck = for<'b, 'v> fn(&Budget, &mut FunctionContext<'b, 'v>) -> Outcom
 const COST_CHECKS: [(&str, CostCheck); 7] = [
     (tolls::READ, |budget, call| budget.pass(call, call_cost::reading)),
     (tolls::COPY, |budget, call| budget.pass(call, call_cost::copying)),
-    (tolls::GLANCE, |budget, call| budget.pass(call, call_cost::glancing)),
+    (tolls::ACCESS, |budget, call| budget.pass(call, call_cost::accessing)),
     (tolls::SEARCH, |budget, call| budget.pass(call, call_cost::searching)),
     (tolls::LOOP, looping),
-    (tolls::DEAR, dear_call),
+    (tolls::EXPENSIVE, expensive_call),
     (tolls::PATTERN, patterns::call),
 ];
 
@@ -93,7 +93,7 @@ impl Machine {
     }
 
     /// Charges the budget for building an input value.
-    pub(super) fn bring(&self, value: Box<dyn Val>) -> Box<dyn Val> {
+    pub(super) fn charge_input(&self, value: Box<dyn Val>) -> Box<dyn Val> {
         // If this exceeds the budget, the next run fails.
         let _ = self.budget.take(call_cost::reading(&*value));
         value
@@ -180,10 +180,10 @@ fn looping<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outco
 }
 
 /// Calls the function named by the first operand with the remaining operands, if the budget allows it.
-fn dear_call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> {
+fn expensive_call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> {
     let func_name = text(&call.args, 0)?.to_owned();
     let operands = call.args.split_off(1);
-    budget.take(call_cost::of_dear(&func_name, &operands))?;
+    budget.take(call_cost::of_expensive(&func_name, &operands))?;
     // The `cel` crate resolves methods only in expressions, so the call is built as one.
     let (mut scope, mut args) = (call.ptx.new_inner_scope(), Vec::new());
     for (index, operand) in operands.into_iter().enumerate() {

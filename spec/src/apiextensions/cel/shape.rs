@@ -137,7 +137,7 @@ impl<'n> Shape<'n> {
 /// A character has up to four bytes.
 fn text_bytes(node: &Node) -> u64 {
     let bounded = node.size_max().map(|characters| characters.saturating_mul(4));
-    bounded.or_else(|| node.longest_word()).unwrap_or(CONTENT_BYTES)
+    bounded.or_else(|| node.longest_enum_value()).unwrap_or(CONTENT_BYTES)
 }
 
 impl fmt::Display for Shape<'_> {

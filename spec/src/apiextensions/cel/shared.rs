@@ -42,9 +42,11 @@ impl Shared {
         match (&self.0.list, item.as_indexer()) {
             (List::Map(keys), Some(fields)) => {
                 let values = keys.iter().map(|key| fields.get(&CelString::from(key.as_str())));
-                values.map(|value| value.map_or_else(|_| "-".to_owned(), |own| spelled(&*own))).collect()
+                values
+                    .map(|value| value.map_or_else(|_| "-".to_owned(), |own| canonical_string(&*own)))
+                    .collect()
             }
-            _ => spelled(item),
+            _ => canonical_string(item),
         }
     }
 
@@ -56,15 +58,17 @@ impl Shared {
 }
 
 /// A canonical string: two values have the same one exactly if they are equal.
-fn spelled(value: &dyn Val) -> String {
+fn canonical_string(value: &dyn Val) -> String {
     if let Some(map) = value.downcast_ref::<CelMap>() {
         let mut entries: Vec<_> =
-            map.inner().iter().map(|(key, own)| format!("{key:?}{}", spelled(&**own))).collect();
+            map.inner().iter().map(|(key, own)| format!("{key:?}{}", canonical_string(&**own))).collect();
         entries.sort_unstable();
         return format!("{{{}}}", entries.concat());
     }
     match value.downcast_ref::<CelList>() {
-        Some(list) => format!("[{}]", list.inner().iter().map(|item| spelled(&**item)).collect::<String>()),
+        Some(list) => {
+            format!("[{}]", list.inner().iter().map(|item| canonical_string(&**item)).collect::<String>())
+        }
         None => format!("{value:?}"),
     }
 }

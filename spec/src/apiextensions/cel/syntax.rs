@@ -26,7 +26,7 @@ pub(super) fn parse(text: &str) -> Result<Expression, String> {
     let parser = PrattParser::new().enable_optional_syntax(true).max_recursion_depth(NESTING_MAX);
     let mut expression = parser.parse(text).map_err(|error| error.to_string())?;
     bound_depth(&mut expression)?;
-    respell(&mut expression);
+    normalize(&mut expression);
     Ok(expression)
 }
 
@@ -47,8 +47,8 @@ pub(super) fn bound_depth(expression: &mut Expression) -> Result<(), String> {
 
 /// Joins qualified names such as `sets.contains` and `google.protobuf.Duration`, and maps `__namespace__` to
 /// `namespace`.
-fn respell(expression: &mut Expression) {
-    inner_mut(expression).into_iter().for_each(respell);
+fn normalize(expression: &mut Expression) {
+    inner_mut(expression).into_iter().for_each(normalize);
     match &mut expression.expr {
         Expr::Select(select) => match name(&select.operand) {
             Some(package @ ("google" | "google.protobuf")) if !select.test => {
@@ -65,7 +65,7 @@ fn respell(expression: &mut Expression) {
             let whole = call.target.as_deref().and_then(name).map(|own| format!("{own}.{}", call.func_name));
             if let Some(whole) = whole.filter(|whole| signature::is_known(whole)) {
                 (call.func_name, call.target) = (whole, None);
-                respell_extreme(call);
+                normalize_extreme(call);
             }
         }
         _ => {}
@@ -73,7 +73,7 @@ fn respell(expression: &mut Expression) {
 }
 
 /// Rewrites `math.greatest(a, b, c)` as a call of another function that takes one list.
-fn respell_extreme(call: &mut CallExpr) {
+fn normalize_extreme(call: &mut CallExpr) {
     call.func_name = match call.func_name.as_str() {
         "math.greatest" => "math.@max".to_owned(),
         "math.least" => "math.@min".to_owned(),

@@ -15,17 +15,17 @@ const EXPRESSION_COST_MAX: u64 = 10_000_000;
 /// Cost limit of all expressions of a schema.
 const SCHEMA_COST_MAX: u64 = 100_000_000;
 /// How many of the most expensive expressions are named when the total cost is too high.
-const DEAREST: usize = 4;
+const MOST_EXPENSIVE_SHOWN: usize = 4;
 
 /// Validates the rules of a schema that has no other errors.
 pub(in super::super) fn validate(root: &Node, path: &Path<'_>, errors: &mut FieldErrors) {
     let mut validator =
-        Validator { errors, defaults: evaluate::Evaluation::new(), total: 0, dear: Vec::new() };
+        Validator { errors, defaults: evaluate::Evaluation::new(), total: 0, expensive: Vec::new() };
     validator.node(root, &Shape::of_root(root), path, Place { times: Some(1), unkeyed_list: None });
-    let Validator { total, mut dear, .. } = validator;
+    let Validator { total, mut expensive, .. } = validator;
     if total > SCHEMA_COST_MAX {
-        dear.sort_by_key(|(cost, _)| Reverse(*cost));
-        for (_, field) in dear.iter().take(DEAREST) {
+        expensive.sort_by_key(|(cost, _)| Reverse(*cost));
+        for (_, field) in expensive.iter().take(MOST_EXPENSIVE_SHOWN) {
             let detail =
                 "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
             errors.forbidden(&Path::new(field), detail);
@@ -49,7 +49,7 @@ struct Validator<'e> {
     defaults: evaluate::Evaluation,
     total: u64,
     /// Expressions that use at least 1% of the schema's budget, with their field paths.
-    dear: Vec<(u64, String)>,
+    expensive: Vec<(u64, String)>,
 }
 
 impl Validator<'_> {
@@ -109,7 +109,7 @@ impl Validator<'_> {
     fn count(&mut self, cost: u64, field: &str, path: &Path<'_>) {
         self.total = self.total.saturating_add(cost);
         if cost >= SCHEMA_COST_MAX / 100 {
-            self.dear.push((cost, path.to_string()));
+            self.expensive.push((cost, path.to_string()));
         }
         if cost > EXPRESSION_COST_MAX {
             self.errors

@@ -107,7 +107,7 @@ impl<'e> Checker<'e> {
                         );
                     }
                 }
-                (None, Additional::Any | Additional::Unsaid) => {}
+                (None, Additional::Any | Additional::Unspecified) => {}
             }
             if self.errors.len() >= ERRORS_MAX {
                 return;

@@ -28,7 +28,7 @@ pub(in super::super) fn compile(
     let mut root = compiler.node(schema, path, Place::Root);
     if matches!(root.additional, Additional::Forbidden) {
         // Unknown fields of the object itself are pruned, not checked.
-        root.additional = Additional::Unsaid;
+        root.additional = Additional::Unspecified;
     }
     if compiler.nodes > NODES_MAX {
         compiler.errors.too_many(path, compiler.nodes, NODES_MAX);
@@ -126,7 +126,7 @@ impl Compiler<'_> {
     fn additional(&mut self, schema: &JSONSchemaProps, path: &Path<'_>, place: Place) -> Additional {
         let path = path.child("additionalProperties");
         match &schema.additional_properties {
-            None => Additional::Unsaid,
+            None => Additional::Unspecified,
             Some(JSONSchemaPropsOrBool::Bool(false)) => Additional::Forbidden,
             Some(JSONSchemaPropsOrBool::Bool(true)) => Additional::Any,
             Some(JSONSchemaPropsOrBool::Schema(schema)) => {

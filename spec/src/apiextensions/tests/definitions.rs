@@ -41,7 +41,7 @@ fn a_definition_is_filled_in() {
 }
 
 #[test]
-fn a_broken_definition_is_told_what_is_wrong() {
+fn an_invalid_definition_is_rejected() {
     check_invalid::<CustomResourceDefinition>(
         "{metadata: {name: b.example.com}, spec: {group: example, scope: Somewhere, names: {plural: A, kind: A, \
          listKind: A}, preserveUnknownFields: true, versions: [{name: v1, served: true, storage: false, \
@@ -68,7 +68,7 @@ fn a_broken_definition_is_told_what_is_wrong() {
 }
 
 #[test]
-fn a_schema_that_is_not_structural_is_told_what_is_wrong() {
+fn a_schema_that_is_not_structural_is_rejected() {
     check_invalid::<CustomResourceDefinition>(
         &definition(
             "{type: object, properties: {a: {}, b: {type: array}, c: {type: object, additionalProperties: false}, \

@@ -165,7 +165,7 @@ fn in_words((manager, operation): Owner) -> String {
 }
 
 /// The reported conflicts: each owner with the path of each field.
-fn told(done: &Result<(), ApplyError>) -> BTreeSet<(String, String)> {
+fn reported_conflicts(done: &Result<(), ApplyError>) -> BTreeSet<(String, String)> {
     match done {
         Ok(()) => BTreeSet::new(),
         Err(ApplyError::Conflicts(conflicts)) => {
@@ -251,7 +251,7 @@ fn check(shape: Shape, steps: &[Step]) -> Result<(), TestCaseError> {
                     model.apply(*manager, &shape.parts(wanted), &known.unwrap_or_default(), *force);
                 let expected: BTreeSet<(String, String)> =
                     conflicts.iter().map(|(part, owner)| (in_words(*owner), shape.path(part))).collect();
-                prop_assert_eq!(told(&done), expected, "{:?}", shape);
+                prop_assert_eq!(reported_conflicts(&done), expected, "{:?}", shape);
                 if done.is_ok() {
                     let before = state.clone();
                     state.ok(name(*manager), config(wanted));

@@ -29,7 +29,7 @@ fn a_minimal_set_replaces_one_pod_at_a_time_and_counts_its_templates() {
 }
 
 #[test]
-fn broken_sets_are_told_what_is_wrong() {
+fn invalid_sets_are_rejected() {
     let with = |strategy: &str| {
         MINIMAL.replace("spec:\n  selector", &format!("spec:\n  updateStrategy: {strategy}\n  selector"))
     };

@@ -61,7 +61,7 @@ fn a_minimal_deployment_is_filled_as_upstream_fills_it() {
 }
 
 #[test]
-fn broken_deployments_are_told_what_is_wrong() {
+fn invalid_deployments_are_rejected() {
     check_invalid::<Deployment>(
         "metadata: {name: web}",
         expect![[r#"

@@ -57,7 +57,7 @@ fn a_minimal_replica_set_has_one_replica() {
 }
 
 #[test]
-fn broken_replica_sets_are_told_what_is_wrong() {
+fn invalid_replica_sets_are_rejected() {
     check_invalid::<ReplicaSet>(
         "{metadata: {name: web}, spec: {replicas: -1, minReadySeconds: -1}}",
         expect![[r#"

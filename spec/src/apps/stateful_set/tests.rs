@@ -31,7 +31,7 @@ fn a_minimal_set_is_ordered_and_rolls() {
 }
 
 #[test]
-fn broken_sets_are_told_what_is_wrong() {
+fn invalid_sets_are_rejected() {
     check_invalid::<StatefulSet>(
         "
 metadata: {name: db}

@@ -27,7 +27,7 @@ fn a_minimal_cron_job_allows_overlap_and_keeps_a_short_history() {
 }
 
 #[test]
-fn broken_cron_jobs_are_told_what_is_wrong() {
+fn invalid_cron_jobs_are_rejected() {
     check_invalid::<CronJob>(
         "
 metadata: {name: report-that-has-a-name-which-is-much-too-long-for-its-jobs}

@@ -63,7 +63,7 @@ fn a_minimal_job_runs_one_pod_and_finds_it_by_its_uid() {
 }
 
 #[test]
-fn broken_jobs_are_told_what_is_wrong() {
+fn invalid_jobs_are_rejected() {
     check_invalid::<Job>(
         "
 metadata: {name: pi}

@@ -42,14 +42,14 @@ fn main(new: &JobSpec, old: &JobSpec, stored: &Job, errors: &mut FieldErrors) {
     let started = stored.status.as_ref().is_some_and(|status| status.start_time.is_some());
     let waits = old.suspend == Some(true) && !started;
     if waits {
-        meta::immutable(&path.child("template"), &unplaced(new), &unplaced(old), errors);
+        meta::immutable(&path.child("template"), &without_placement(new), &without_placement(old), errors);
     } else {
         meta::immutable(&path.child("template"), &new.template, &old.template, errors);
     }
 }
 
 /// A Job's pod spec without the fields that queueing controllers may still change: placement and resources.
-fn unplaced(spec: &JobSpec) -> PodSpec {
+fn without_placement(spec: &JobSpec) -> PodSpec {
     let mut pod = spec.template.spec.clone().unwrap_or_default();
     pod.containers
         .iter_mut()

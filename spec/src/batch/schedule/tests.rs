@@ -73,7 +73,7 @@ fn the_last_time_is_found_and_the_missed_ones_are_counted_up_to_a_bound() {
 }
 
 #[test]
-fn what_is_no_schedule_is_told_why() {
+fn invalid_schedules_are_rejected() {
     let messages = [
         "",
         "* * * *",

@@ -9,7 +9,7 @@ use crate::testing::{check_invalid, check_row, create, update};
 const LEASE: &str = "{metadata: {name: l}, spec: {holderIdentity: me, leaseDurationSeconds: 15, renewTime: '2026-01-01T00:00:00.000000Z'}}";
 
 #[test]
-fn broken_leases_are_told_what_is_wrong() {
+fn invalid_leases_are_rejected() {
     check_invalid::<Lease>(
         "{metadata: {name: l}, spec: {leaseDurationSeconds: 0, leaseTransitions: -1}}",
         expect![[r#"

@@ -28,7 +28,7 @@ fn a_config_map_is_stored_as_it_is() {
 }
 
 #[test]
-fn broken_config_maps_are_told_what_is_wrong() {
+fn invalid_config_maps_are_rejected() {
     check_invalid::<ConfigMap>(
         "{metadata: {name: c}, data: {a/b: '', x: ''}, binaryData: {x: AA==, '..': AA==}}",
         expect![[r#"

@@ -23,7 +23,7 @@ fn ports_are_tcp_unless_said() {
 }
 
 #[test]
-fn broken_endpoints_are_told_what_is_wrong() {
+fn invalid_endpoints_are_rejected() {
     check_invalid::<Endpoints>(
         "{metadata: {name: e}, subsets: [{ports: [{port: 0}, {name: A, port: 1, protocol: X}]}, {addresses: [{ip: x, hostname: A}]}]}",
         expect![[r#"

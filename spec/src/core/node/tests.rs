@@ -30,7 +30,7 @@ fn a_registering_node_keeps_its_status() {
 }
 
 #[test]
-fn broken_nodes_are_told_what_is_wrong() {
+fn invalid_nodes_are_rejected() {
     check_invalid::<Node>(
         "{metadata: {name: n1}, spec: {taints: [{key: a, effect: NoSchedule}, {key: a, effect: NoSchedule}, {key: '', effect: Never}, {key: b}]}}",
         expect![[r#"

@@ -102,11 +102,11 @@ fn environment(variables: Option<&mut Vec<EnvVar>>) {
 
 /// The default is `Always` for the `latest` tag, and `IfNotPresent` otherwise.
 fn image_pull_policy(policy: &mut Option<String>, image: Option<&str>) {
-    text(policy, if moves(image.unwrap_or_default()) { "Always" } else { "IfNotPresent" });
+    text(policy, if is_latest(image.unwrap_or_default()) { "Always" } else { "IfNotPresent" });
 }
 
 /// True for an image with the tag `latest`, or with neither tag nor digest, which means the same.
-fn moves(image: &str) -> bool {
+fn is_latest(image: &str) -> bool {
     let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
     // A colon before the last slash belongs to the registry's port.
     let last = name.rsplit('/').next().unwrap_or_default();
@@ -200,7 +200,7 @@ fn downward_file(file: &mut DownwardAPIVolumeFile) {
 
 #[cfg(test)]
 mod tests {
-    use super::moves;
+    use super::is_latest;
 
     #[test]
     fn only_images_whose_tag_moves_are_pulled_each_time() {
@@ -214,7 +214,7 @@ mod tests {
             ("hello@sha256:abc", false),
             ("hello:latest@sha256:abc", true),
         ] {
-            assert_eq!(moves(image), expected, "{image}");
+            assert_eq!(is_latest(image), expected, "{image}");
         }
     }
 }

@@ -42,7 +42,7 @@ pub fn as_container(own: &EphemeralContainer) -> Container {
 }
 
 /// Resets `pod` to `old`, except for its ephemeral containers.
-pub(super) fn keep_all_else(pod: &mut Pod, old: &Pod) {
+pub(super) fn reset_other_fields(pod: &mut Pod, old: &Pod) {
     let own = pod.spec.take().and_then(|spec| spec.ephemeral_containers);
     pod.spec.clone_from(&old.spec);
     pod.spec.get_or_insert_default().ephemeral_containers = own;
@@ -82,14 +82,14 @@ pub(super) fn all(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
 /// Rejects the fields that only regular containers may have.
 fn refuse_fields(container: &Container, path: &Path<'_>, errors: &mut FieldErrors) {
     let resources = container.resources.as_ref();
-    let asks =
+    let has_resources =
         resources.is_some_and(|own| own.limits.is_some() || own.requests.is_some() || own.claims.is_some());
     for (field, is_set) in [
         ("lifecycle", container.lifecycle.is_some()),
         ("livenessProbe", container.liveness_probe.is_some()),
         ("ports", container.ports.as_ref().is_some_and(|ports| !ports.is_empty())),
         ("readinessProbe", container.readiness_probe.is_some()),
-        ("resources", asks),
+        ("resources", has_resources),
         ("restartPolicy", container.restart_policy.is_some()),
         ("startupProbe", container.startup_probe.is_some()),
     ] {

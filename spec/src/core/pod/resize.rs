@@ -14,7 +14,7 @@ use crate::field_error::{FieldErrors, Path};
 const ONLY_CPU_AND_MEMORY: &str = "only cpu and memory resources are mutable";
 
 /// Makes `pod` the old pod with the new resources and resize policies.
-pub(super) fn keep_all_else(pod: &mut Pod, old: &Pod) {
+pub(super) fn reset_other_fields(pod: &mut Pod, old: &Pod) {
     let new = std::mem::replace(pod, old.clone());
     let ObjectMeta { resource_version, managed_fields, .. } = new.metadata;
     (pod.metadata.resource_version, pod.metadata.managed_fields) = (resource_version, managed_fields);

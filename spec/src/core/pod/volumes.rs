@@ -182,7 +182,7 @@ fn empty_dir(dir: &EmptyDirVolumeSource, path: &Path<'_>, errors: &mut FieldErro
 /// A host path must be set and must not contain `..`.
 pub(crate) fn machine_path(value: &str, path: &Path<'_>, errors: &mut FieldErrors) {
     required(Some(value), path, errors);
-    no_way_up(value, path, errors);
+    reject_parent_segments(value, path, errors);
 }
 
 /// Validates a `hostPath` volume source.
@@ -332,10 +332,10 @@ pub(super) fn descending_path(value: &str, path: &Path<'_>, errors: &mut FieldEr
     if value.starts_with('/') {
         errors.invalid(path, value, "must be a relative path");
     }
-    no_way_up(value, path, errors);
+    reject_parent_segments(value, path, errors);
 }
 
-fn no_way_up(value: &str, path: &Path<'_>, errors: &mut FieldErrors) {
+fn reject_parent_segments(value: &str, path: &Path<'_>, errors: &mut FieldErrors) {
     if value.split('/').any(|part| part == "..") {
         errors.invalid(path, value, "must not contain '..'");
     }

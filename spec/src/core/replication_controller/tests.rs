@@ -24,7 +24,7 @@ fn labels_and_selector_are_the_templates_when_left_out() {
 }
 
 #[test]
-fn broken_controllers_are_told_what_is_wrong() {
+fn invalid_controllers_are_rejected() {
     check_invalid::<ReplicationController>(
         "
 metadata: {name: web}

@@ -21,7 +21,7 @@ fn texts_are_folded_into_the_data() {
 }
 
 #[test]
-fn broken_secrets_are_told_what_is_wrong() {
+fn invalid_secrets_are_rejected() {
     for (yaml, expected) in [
         (
             "{metadata: {name: s}, stringData: {a b: ''}}",

@@ -78,7 +78,7 @@ fn a_minimal_service_is_filled_as_upstream_fills_it() {
 }
 
 #[test]
-fn broken_services_are_told_what_is_wrong() {
+fn invalid_services_are_rejected() {
     check_invalid::<Service>(
         "metadata: {name: 1web}",
         expect![[r#"

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 
-use super::{ServiceType, is_checked_by_balancer, is_external, service_type, wants_node_ports};
+use super::{ServiceType, is_external, needs_health_check_port, service_type, wants_node_ports};
 
 /// Copies the allocated values from `old` to `new`, and drops the fields that the new type does not have.
 pub(super) fn carry_over(new: &mut ServiceSpec, old: &ServiceSpec) {
-    agree_on_addresses(new, Some(old));
+    sync_addresses(new, Some(old));
     let had_ip = service_type(old) != ServiceType::ExternalName;
     let has_ip = service_type(new) != ServiceType::ExternalName;
     if had_ip && has_ip {
@@ -34,7 +34,7 @@ pub(super) fn carry_over(new: &mut ServiceSpec, old: &ServiceSpec) {
     if !is_external(new) && new.external_traffic_policy == old.external_traffic_policy {
         new.external_traffic_policy = None;
     }
-    if !is_checked_by_balancer(new) && new.health_check_node_port == old.health_check_node_port {
+    if !needs_health_check_port(new) && new.health_check_node_port == old.health_check_node_port {
         new.health_check_node_port = None;
     }
     if service_type(new) != ServiceType::LoadBalancer {
@@ -49,7 +49,7 @@ pub(super) fn carry_over(new: &mut ServiceSpec, old: &ServiceSpec) {
 }
 
 /// Keeps `clusterIP` and the first of `clusterIPs` equal: setting one sets both.
-pub(super) fn agree_on_addresses(new: &mut ServiceSpec, old: Option<&ServiceSpec>) {
+pub(super) fn sync_addresses(new: &mut ServiceSpec, old: Option<&ServiceSpec>) {
     let first = new.cluster_ips.as_ref().and_then(|ips| ips.first()).cloned();
     match (is_empty(new.cluster_ip.as_ref()), first) {
         (true, None) => {}

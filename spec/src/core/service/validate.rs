@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::json;
 
-use super::{HEADLESS, ServiceType, is_checked_by_balancer, is_external, is_headless, service_type};
+use super::{HEADLESS, ServiceType, is_external, is_headless, needs_health_check_port, service_type};
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::{meta, validation};
 
@@ -222,7 +222,7 @@ fn load_balancer(spec: &ServiceSpec, errors: &mut FieldErrors) {
         meta::qualified_name_faults,
         errors,
     );
-    if let Some(port) = spec.health_check_node_port.filter(|_| !is_checked_by_balancer(spec)) {
+    if let Some(port) = spec.health_check_node_port.filter(|_| !needs_health_check_port(spec)) {
         let detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
         errors.invalid(&SPEC.child("healthCheckNodePort"), port, detail);
     }

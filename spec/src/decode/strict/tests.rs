@@ -110,7 +110,7 @@ fn free_form_values_are_not_looked_into() {
 }
 
 #[test]
-fn values_of_a_wrong_type_are_told_in_upstreams_words() {
+fn values_of_a_wrong_type_get_upstreams_messages() {
     for (json, expected) in [
         (
             r#"{"spec":{"replicas":"three"}}"#,
@@ -157,7 +157,7 @@ fn values_of_a_wrong_type_are_told_in_upstreams_words() {
 }
 
 #[test]
-fn quantities_are_told_from_other_strings() {
+fn quantities_are_distinguished_from_other_strings() {
     let check = |value: &str| {
         pod(&format!(r#"{{"spec":{{"overhead":{{"cpu":{value}}}}}}}"#)).map_err(|error| error.to_string())
     };
@@ -254,7 +254,7 @@ fn a_negative_zero_is_no_integer() {
 }
 
 #[test]
-fn text_that_is_not_json_is_told_in_upstreams_words() {
+fn text_that_is_not_json_gets_upstreams_message() {
     for (json, expected) in [
         ("", "unexpected end of JSON input"),
         ("{", "unexpected end of JSON input"),
@@ -279,7 +279,7 @@ fn text_that_is_not_json_is_told_in_upstreams_words() {
 }
 
 #[test]
-fn json_that_is_not_an_object_is_told_in_upstreams_words() {
+fn json_that_is_not_an_object_gets_upstreams_message() {
     let error = pod("[]").unwrap_err();
     let message = error.message("Pod", None, b"[]");
     assert_eq!(
@@ -291,7 +291,7 @@ fn json_that_is_not_an_object_is_told_in_upstreams_words() {
 }
 
 #[test]
-fn a_wrong_type_is_told_with_the_kind_that_was_found() {
+fn a_wrong_type_is_reported_with_the_kind_that_was_found() {
     let error = DecodeError::Type("json: cannot unmarshal".to_owned());
     assert_eq!(
         error.message("Pod", Some(("Pod", "v1")), b"{}"),

@@ -31,7 +31,7 @@ fn a_port_has_a_name_and_a_protocol() {
 }
 
 #[test]
-fn broken_slices_are_told_what_is_wrong() {
+fn invalid_slices_are_rejected() {
     check_invalid::<EndpointSlice>(
         "{metadata: {name: s}, addressType: IPv5, endpoints: [{addresses: []}], ports: [{name: A}, {name: A, port: 0, protocol: X}]}",
         expect![[r#"

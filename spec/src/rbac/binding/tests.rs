@@ -33,7 +33,7 @@ fn groups_of_roles_and_people_are_filled_in() {
 }
 
 #[test]
-fn broken_bindings_are_told_what_is_wrong() {
+fn invalid_bindings_are_rejected() {
     check_invalid::<ClusterRoleBinding>(
         "{metadata: {name: b}, roleRef: {apiGroup: x, kind: Role, name: 'a/b'}, subjects: [{kind: ServiceAccount, name: UP}, {kind: Robot, name: ''}, {kind: User, name: u, apiGroup: other}]}",
         expect![[r#"

@@ -6,7 +6,7 @@ use super::*;
 use crate::testing::{check_invalid, check_row, create};
 
 #[test]
-fn broken_rules_are_told_what_is_wrong() {
+fn invalid_rules_are_rejected() {
     check_invalid::<Role>(
         "{metadata: {name: r}, rules: [{verbs: []}, {verbs: [get], nonResourceURLs: [/metrics]}]}",
         expect![[r#"

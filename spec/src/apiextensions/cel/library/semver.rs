@@ -13,9 +13,9 @@ type Semver = Own<Version>;
 
 pub(super) fn add(env: &mut Env) -> Result<(), DeclarationError> {
     add_overload!(env, fn semver: (CelString) -> Result<Semver>)?;
-    add_overload!(env, fn semver_or_near: (CelString, CelBool) -> Result<Semver>, name = "semver")?;
+    add_overload!(env, fn semver_lenient: (CelString, CelBool) -> Result<Semver>, name = "semver")?;
     add_overload!(env, fn is_semver: (CelString) -> CelBool)?;
-    add_overload!(env, fn is_semver_or_near: (CelString, CelBool) -> CelBool, name = "isSemver")?;
+    add_overload!(env, fn is_semver_lenient: (CelString, CelBool) -> CelBool, name = "isSemver")?;
     add_overload!(env, fn semver_string: (Semver) -> CelString, name = "string")?;
     add_member_overload!(env, fn major: (Semver) -> CelInt)?;
     add_member_overload!(env, fn minor: (Semver) -> CelInt)?;
@@ -30,7 +30,7 @@ fn parse(text: &str) -> Option<Version> {
 }
 
 /// Lenient parsing: also accepts `v1.2` and `01.2.3`. Missing components are zero.
-fn parse_near(text: &str) -> Option<Version> {
+fn parse_lenient(text: &str) -> Option<Version> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let (numbers, rest) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
     let mut parts: Vec<&str> = numbers.split('.').collect();
@@ -44,14 +44,14 @@ fn parse_near(text: &str) -> Option<Version> {
 }
 
 fn reader(normalize: &CelBool) -> fn(&str) -> Option<Version> {
-    if *normalize.inner() { parse_near } else { parse }
+    if *normalize.inner() { parse_lenient } else { parse }
 }
 
 fn semver(text: &CelString<'_>) -> Result<Semver, ExecutionError> {
     read("semver", text, parse)
 }
 
-fn semver_or_near(text: &CelString<'_>, normalize: &CelBool) -> Result<Semver, ExecutionError> {
+fn semver_lenient(text: &CelString<'_>, normalize: &CelBool) -> Result<Semver, ExecutionError> {
     read("semver", text, reader(normalize))
 }
 
@@ -59,7 +59,7 @@ fn is_semver(text: &CelString<'_>) -> CelBool {
     parse(text.inner()).is_some().into()
 }
 
-fn is_semver_or_near(text: &CelString<'_>, normalize: &CelBool) -> CelBool {
+fn is_semver_lenient(text: &CelString<'_>, normalize: &CelBool) -> CelBool {
     reader(normalize)(text.inner()).is_some().into()
 }
 

@@ -7,17 +7,17 @@ use super::super::shared::Shared;
 use super::{number, text};
 
 /// Bytes of a string that are read or copied per step.
-const BYTES_A_STEP: u64 = 8;
+const BYTES_PER_STEP: u64 = 8;
 /// Cost of creating a list or map item, which is dominated by memory rather than time.
 pub(super) const ITEM: u64 = 4;
 /// Cost per item of sorting.
 pub(in super::super) const SORTING: u64 = 8;
 /// Maximum cost of one value in `format`: a double has up to 400 digits.
-const FORMATTED: u64 = 400 / BYTES_A_STEP;
+const FORMATTED: u64 = 400 / BYTES_PER_STEP;
 
 /// Cost of reading or copying a string.
 pub(super) fn of_bytes(length: usize) -> u64 {
-    1 + length as u64 / BYTES_A_STEP
+    1 + length as u64 / BYTES_PER_STEP
 }
 
 /// Cost of reading the whole value.
@@ -31,7 +31,7 @@ pub(super) fn copying(value: &dyn Val) -> u64 {
 }
 
 /// Cost of a size or index operation. A string's characters are counted, and an optional's content is a copy.
-pub(super) fn glancing(value: &dyn Val) -> u64 {
+pub(super) fn accessing(value: &dyn Val) -> u64 {
     if matches!(value.get_type().kind(), Kind::List | Kind::Map) { 0 } else { copying(value) }
 }
 
@@ -70,9 +70,9 @@ fn whole(value: &dyn Val, of_part: &dyn Fn(&dyn Val) -> u64) -> u64 {
 struct Operands<'a, 'b, 'v>(&'a [CowVal<'b, 'v>]);
 
 /// Functions that can cost more than reading their operands, each with the two factors of its cost.
-type Dear = (&'static [&'static str], fn(&Operands<'_, '_, '_>) -> [u64; 2]);
+type Expensive = (&'static [&'static str], fn(&Operands<'_, '_, '_>) -> [u64; 2]);
 
-const DEAR: [Dear; 9] = [
+const EXPENSIVE: [Expensive; 9] = [
     (&["replace"], |own| [own.found(), own.reading(2)]),
     (&["split"], |own| [own.found(), 2 * ITEM]),
     (&["join"], |own| [own.items(0), own.reading(1)]),
@@ -87,13 +87,13 @@ const DEAR: [Dear; 9] = [
 ];
 
 /// Whether a function can cost more than reading its operands.
-pub(super) fn is_dear(function: &str) -> bool {
-    DEAR.iter().any(|(names, _)| names.contains(&function))
+pub(super) fn is_expensive(function: &str) -> bool {
+    EXPENSIVE.iter().any(|(names, _)| names.contains(&function))
 }
 
 /// The cost of a call to an expensive function.
-pub(super) fn of_dear(function: &str, operands: &[CowVal<'_, '_>]) -> u64 {
-    let found = DEAR.iter().find(|(names, _)| names.contains(&function));
+pub(super) fn of_expensive(function: &str, operands: &[CowVal<'_, '_>]) -> u64 {
+    let found = EXPENSIVE.iter().find(|(names, _)| names.contains(&function));
     let [times, each] = found.map_or([0, 0], |(_, price)| price(&Operands(operands)));
     times.saturating_mul(each)
 }

@@ -19,9 +19,9 @@ use crate::apiextensions::pattern::{Pattern, Patterns};
 pub(super) const FUNCTIONS: [&str; 3] = ["matches", "find", "findAll"];
 
 /// Bytes of compiled pattern that are produced per step.
-const COMPILED_A_STEP: usize = 4;
+const COMPILED_PER_STEP: usize = 4;
 /// For every this many bytes of compiled pattern, each input byte can cost one more step.
-const MATCHED_A_STEP: usize = 4 << 10;
+const MATCHED_PER_STEP: usize = 4 << 10;
 
 content!(Arc<Pattern>, "pattern");
 
@@ -55,7 +55,7 @@ pub(super) fn call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) 
         Some(compiled) => Arc::clone(&compiled.0),
         None => Arc::new(compile(budget, function, text(&call.args, 2)?)?),
     };
-    budget.take((subject.len() * (pattern.bytes / MATCHED_A_STEP)) as u64)?;
+    budget.take((subject.len() * (pattern.bytes / MATCHED_PER_STEP)) as u64)?;
     let copy = |found: &str| CelString::from(found.to_owned());
     match function {
         "matches" => Ok(CowVal::owned(CelBool::from(pattern.is_match(subject)))),
@@ -79,6 +79,6 @@ fn compile(budget: &Budget, function: &str, text: &str) -> Result<Pattern, Execu
     const BYTES_MAX: usize = 1 << 20;
     let compiled = Pattern::compile(text, BYTES_MAX);
     let bytes = compiled.as_ref().map_or(BYTES_MAX, |pattern| pattern.bytes);
-    budget.take((bytes / COMPILED_A_STEP + text.len()) as u64)?;
+    budget.take((bytes / COMPILED_PER_STEP + text.len()) as u64)?;
     compiled.map_err(|why| ExecutionError::function_error(function, format!("invalid pattern: {why}")))
 }

@@ -12,13 +12,13 @@ pub(super) const READ: &str = "@read";
 /// Charges for copying the value.
 pub(super) const COPY: &str = "@copy";
 /// Charges for a size or index operation.
-pub(super) const GLANCE: &str = "@glance";
+pub(super) const ACCESS: &str = "@glance";
 /// Charges for a search in the value.
 pub(super) const SEARCH: &str = "@search";
 /// Charges for a loop over the second operand; the first is the number of steps per iteration.
 pub(super) const LOOP: &str = "@loop";
 /// Wraps a function that can cost more than reading its operands. The function's name is the first operand.
-pub(super) const DEAR: &str = "@dear";
+pub(super) const EXPENSIVE: &str = "@dear";
 /// The same for a regular expression function.
 pub(super) const PATTERN: &str = "@pattern";
 
@@ -35,7 +35,7 @@ pub(super) fn put(expression: &mut Expression) {
             before(&mut own.accu_init, COPY);
             before(&mut own.result, COPY);
         }
-        Expr::Select(select) => before(&mut select.operand, GLANCE),
+        Expr::Select(select) => before(&mut select.operand, ACCESS),
         _ => inner_mut(expression).into_iter().for_each(|item| before(item, COPY)),
     }
 }
@@ -54,10 +54,10 @@ fn put_in_call(call: &mut CallExpr) {
             return call
                 .args
                 .iter_mut()
-                .filter(|operand| is_pick(operand))
-                .for_each(|own| before(own, GLANCE));
+                .filter(|operand| is_selection(operand))
+                .for_each(|own| before(own, ACCESS));
         }
-        INDEX | OPT_INDEX | OPT_SELECT | "size" => [GLANCE, READ],
+        INDEX | OPT_INDEX | OPT_SELECT | "size" => [ACCESS, READ],
         IN => [READ, SEARCH],
         "hasValue" | "value" | "or" | "orValue" | "optional.of" | "dyn" | "type" => [COPY, COPY],
         _ => [READ, READ],
@@ -66,7 +66,7 @@ fn put_in_call(call: &mut CallExpr) {
         before(operand, if index == 0 { first } else { others });
     }
     let stand_in = match name {
-        _ if call_cost::is_dear(name) => DEAR,
+        _ if call_cost::is_expensive(name) => EXPENSIVE,
         _ if patterns::FUNCTIONS.contains(&name) => PATTERN,
         _ => return,
     };
@@ -76,7 +76,7 @@ fn put_in_call(call: &mut CallExpr) {
 }
 
 /// Whether the expression selects a field or an item, which may copy it.
-fn is_pick(expression: &Expression) -> bool {
+fn is_selection(expression: &Expression) -> bool {
     match &expression.expr {
         Expr::Select(select) => !select.test,
         Expr::Call(call) => {

@@ -7,7 +7,7 @@ use super::MINIMAL;
 use crate::testing::{check_invalid, create, decoded};
 
 #[test]
-fn broken_pods_are_told_what_is_wrong() {
+fn invalid_pods_are_rejected() {
     check_invalid::<Pod>("metadata: {name: web}", expect!["spec.containers: Required value"]);
     check_invalid::<Pod>(
         "
@@ -68,7 +68,7 @@ fn container_faults(fields: &str, expected: Expect) {
 
 #[test]
 #[allow(clippy::too_many_lines, reason = "one table of cases")]
-fn broken_containers_are_told_what_is_wrong() {
+fn invalid_containers_are_rejected() {
     container_faults(
         "ports: [{name: http, containerPort: 80}, {name: http, containerPort: 0}, {name: Web!, containerPort: 70000, hostPort: -1, protocol: HTTP}]",
         expect![[r#"
@@ -156,7 +156,7 @@ fn spec_faults(fields: &str, expected: Expect) {
 }
 
 #[test]
-fn broken_volumes_are_told_what_is_wrong() {
+fn invalid_volumes_are_rejected() {
     spec_faults(
         "volumes: [{name: A}, {name: v, secret: {}, configMap: {defaultMode: 9999}}, {name: v}, \
          {name: e, emptyDir: {sizeLimit: lots}}, {name: h, hostPath: {path: ../x, type: Thing}}, \
@@ -188,7 +188,7 @@ fn broken_volumes_are_told_what_is_wrong() {
 }
 
 #[test]
-fn impossible_wishes_for_a_place_are_told() {
+fn invalid_scheduling_constraints_are_rejected() {
     spec_faults(
         "tolerations: [{operator: Equal, value: a}, {key: a, operator: Exists, value: b}, {key: a, operator: Like}, \
          {key: a, effect: Shout}, {key: a, tolerationSeconds: 1}, {operator: Exists}]",
