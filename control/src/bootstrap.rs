@@ -30,14 +30,14 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// What the objects say.
+/// The settings that the bootstrap objects contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Where this member's API really listens.
+    /// The address on which this member's API listens.
     pub api: SocketAddr,
-    /// Its address as a Service: the first of the service range.
+    /// The API's Service address: the first of the Service range.
     pub service_address: Ipv4Addr,
-    /// The certificate that the API's own is signed with, in PEM.
+    /// The CA certificate that signs the API's certificate, in PEM.
     pub root_ca_pem: String,
 }
 
@@ -48,10 +48,10 @@ const API: &str = "kubernetes";
 /// The port of the Service.
 const API_PORT: i32 = 443;
 const API_PORT_NAME: &str = "https";
-/// Wait between tries while the store cannot be written.
+/// The retry interval while the store cannot be written.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Creates what is missing, trying until it succeeds, and again whenever the members change; until `shutdown`.
+/// Creates missing objects, retrying until it succeeds, and again whenever the members change. Runs until `shutdown`.
 pub(crate) async fn run(
     objects: Objects,
     config: Config,
@@ -74,10 +74,10 @@ pub(crate) async fn run(
         let mut changes = match store.watch(member_store.range(), state.revision()) {
             Ok(changes) => changes,
             Err(WatchEnd::Closed) => return shutdown.cancelled().await,
-            // The state moved on between the two.
+            // The snapshot's revision became too old to watch from.
             Err(_) => continue,
         };
-        // Cancel-safe: everything is looked at anew.
+        // Cancel-safe: the next iteration rereads everything.
         tokio::select! {
             () = shutdown.cancelled() => return,
             _ = changes.next() => {}
@@ -86,7 +86,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Creates what is missing and corrects where the API is.
+/// Creates missing objects and updates the API's endpoints.
 async fn create(
     objects: &Objects,
     config: &Config,
@@ -133,7 +133,7 @@ async fn service_cidr(objects: &Objects) -> Result<(), Status> {
     keep(objects, ServiceCIDR { metadata, spec, status: None }, |_, _| None).await
 }
 
-/// Removes slices of members that are elsewhere now.
+/// Removes the API's EndpointSlices that are not in `names`.
 async fn remove_others(objects: &Objects, names: &[String]) -> Result<(), Status> {
     let slices = objects.list::<EndpointSlice>(&objects.store().snapshot(), Some("default"));
     for slice in slices.iter().filter(|slice| places::is_ours(slice)) {
@@ -146,12 +146,12 @@ async fn remove_others(objects: &Objects, names: &[String]) -> Result<(), Status
     Ok(())
 }
 
-/// The key of what is created last: where it is, all is.
+/// The key of the object that is created last: if it exists, all do.
 pub(crate) fn last_key() -> Vec<u8> {
     registry::kind_of::<Endpoints>().key("default", API)
 }
 
-/// The Service with the port at which the API really listens, if it has another one.
+/// The Service with the API's actual port, if the stored port differs.
 fn at_real_port(stored: &Service, wanted: &Service) -> Option<Service> {
     let port = |service: &Service| {
         let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
@@ -169,7 +169,7 @@ fn at_real_port(stored: &Service, wanted: &Service) -> Option<Service> {
     Some(corrected)
 }
 
-/// Creates the object, or writes what `correct` makes of the stored one.
+/// Creates the object, or updates the stored one with the result of `correct`.
 async fn keep<T: Resource>(
     objects: &Objects,
     wanted: T,
@@ -204,7 +204,7 @@ fn service(config: &Config, places: &[SocketAddr]) -> Service {
         name: Some(API_PORT_NAME.to_owned()),
         port: API_PORT,
         protocol: Some("TCP".to_owned()),
-        // Where members listen on several ports, that of the first.
+        // If members listen on different ports, use the first member's.
         target_port: places.first().map(|place| IntOrString::Int(i32::from(place.port()))),
         ..ServicePort::default()
     };

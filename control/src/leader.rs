@@ -27,14 +27,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap;
 
-/// Options of what the leader runs.
+/// Options of the leader's components.
 #[derive(Clone)]
 pub struct Config {
     /// This member.
     pub member: MemberId,
-    /// When a silent node is given up.
+    /// When an unresponsive node is marked unreachable.
     pub nodes: isopod_controllers::NodeConfig,
-    /// How fast such nodes lose their pods.
+    /// How fast pods are evicted from such nodes.
     pub(crate) eviction: isopod_controllers::EvictionRates,
     /// Replaces the stored Pod Security default.
     pub(crate) pod_security: Option<isopod_pod_security::Modes>,
@@ -42,11 +42,11 @@ pub struct Config {
     pub(crate) acme: Option<&'static AcmeConfig>,
     /// The objects that every cluster has.
     pub bootstrap: bootstrap::Config,
-    /// Signs what Secrets of ServiceAccounts hold.
+    /// Signs the tokens in ServiceAccount Secrets.
     pub(crate) tokens: Arc<Tokens>,
-    /// Signs certificates of clients.
+    /// Signs client certificates.
     pub(crate) authority: Arc<CertificateAuthority>,
-    /// Where the queues of controllers count.
+    /// Metrics of the controllers' work queues.
     pub(crate) queues: WorkQueues,
 }
 
@@ -63,15 +63,15 @@ impl Config {
     }
 }
 
-/// The field manager of what the leader writes: upstream's name, by which tools know to leave its fields alone.
+/// The field manager of the leader's writes: upstream's name, by which tools know to leave its fields alone.
 const MANAGER: &str = "kube-controller-manager";
-/// The same of the scheduler.
+/// The field manager of the scheduler.
 const SCHEDULER: &str = "kube-scheduler";
 
-/// When something ended by itself, so long until all of it is started anew.
+/// The delay before all components restart after one exited unexpectedly.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
-/// What runs on the leader only.
+/// The components that run on the leader only.
 pub struct Singletons {
     objects: Objects,
     nodes: Arc<dyn NodeApi>,
@@ -79,12 +79,12 @@ pub struct Singletons {
 }
 
 impl Singletons {
-    /// Nothing runs until [`Singletons::run`]. `nodes` asks the nodes' own servers.
+    /// Nothing runs until [`Singletons::run`]. `nodes` is the client for the nodes' servers.
     pub fn new(objects: Objects, nodes: Arc<dyn NodeApi>, config: Config) -> Singletons {
         Singletons { objects, nodes, config }
     }
 
-    /// Runs until `shutdown`: works while this member leads, waits while it does not.
+    /// Runs the components whenever this member is the leader, until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut leadership = self.objects.store().leadership();
         loop {
@@ -100,13 +100,13 @@ impl Singletons {
             if authority > 0 {
                 self.config.authority.certificate_pem().clone_into(&mut self.config.bootstrap.root_ca_pem);
             }
-            // Whichever branch ends drops the work, and with it every task of it.
+            // Whichever branch completes drops the `lead` future, and with it all of its tasks.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = lost(&mut leadership, term) => tracing::info!(term, "lost leadership; stopping controllers and scheduler"),
                 () = self.config.authority.changed_since(authority) => tracing::info!("the CA has changed; restarting controllers to publish it"),
                 what = self.lead(term, &shutdown) => {
-                    // The parts hear of the shutdown too, and may end a moment before this loop does.
+                    // The components also observe the shutdown, and may exit just before this loop does.
                     if shutdown.is_cancelled() {
                         return;
                     }
@@ -119,7 +119,7 @@ impl Singletons {
 }
 
 impl Singletons {
-    /// Runs everything; returns the name of what ended first.
+    /// Runs all components; returns the name of the first to exit.
     async fn lead(&self, term: u64, shutdown: &CancellationToken) -> &'static str {
         let objects = self.objects.in_term(term).managed_by(MANAGER);
         lead(objects, self.nodes.clone(), term, &self.config, shutdown).await
@@ -131,13 +131,13 @@ async fn gained(leadership: &mut watch::Receiver<Leadership>) -> Option<u64> {
     leadership.wait_for(|now| now.is_leader).await.ok().map(|now| now.term)
 }
 
-/// Waits until this member does not lead in this term any more.
+/// Waits until this member loses the leadership of this term.
 async fn lost(leadership: &mut watch::Receiver<Leadership>, term: u64) {
-    // A closed store leads nothing either.
+    // A closed store counts as lost leadership.
     let _ = leadership.wait_for(|now| !now.is_leader || now.term != term).await;
 }
 
-/// Runs everything; returns the name of what ended first. Dropping the future stops all of it.
+/// Runs all components; returns the name of the first to exit. Dropping the future stops them all.
 async fn lead(
     objects: Objects,
     nodes: Arc<dyn NodeApi>,
@@ -253,7 +253,7 @@ mod tests {
         sender.send_replace(leadership(2, true));
         assert_eq!(gained(&mut receiver).now_or_never(), Some(Some(2)));
         assert_eq!(lost(&mut receiver, 2).now_or_never(), None);
-        // Lost and won again before anybody looked.
+        // Leadership was lost and regained before the receiver was polled.
         sender.send_replace(leadership(4, true));
         assert_eq!(lost(&mut receiver, 2).now_or_never(), Some(()));
         assert_eq!(lost(&mut receiver, 4).now_or_never(), None);

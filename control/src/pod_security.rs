@@ -25,7 +25,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use memchr::memmem;
 
-/// Existing pods that are checked when a namespace's enforced level changes, as in Kubernetes.
+/// Maximum existing pods checked when a namespace's enforced level changes, as in Kubernetes.
 const EXISTING_PODS: usize = 3000;
 
 /// The plugin.
@@ -105,7 +105,7 @@ impl PodSecurity {
         egress::beyond_ceiling(&pod.metadata, &namespace).map_or(Ok(()), |why| Err(forbidden(why)))
     }
 
-    /// A workload is stored whatever its template says; its pods are rejected later.
+    /// A workload is stored even if its template violates the policy; its pods are rejected later.
     fn template(&self, request: &Request<'_>, template: &PodTemplateSpec) -> Result<(), Status> {
         let Some(spec) = &template.spec else { return Ok(()) };
         let (namespace, modes) = self.modes(request)?;
@@ -120,7 +120,7 @@ impl PodSecurity {
         Ok(())
     }
 
-    /// Rejects early what nodes would refuse to connect to.
+    /// Rejects early the destinations that nodes would refuse to connect to.
     fn destinations(&self, request: &Request<'_>) -> Result<(), Status> {
         let mut added = hosts(request.object);
         if added.is_empty() || egress::is_api_service(request.namespace, service_of(request.object)) {
@@ -229,7 +229,7 @@ fn warn(request: &Request<'_>, standard: Standard, violations: &[Violation]) {
 fn warn_of_existing_pods(request: &Request<'_>, namespace: &str, standard: Standard) {
     let range = KeyRange::prefix(registry::kind_of::<Pod>().prefix(Some(namespace)));
     let pods = request.snapshot.range(&range).take(EXISTING_PODS);
-    // By reasons: the first pod that has them, and how many others do.
+    // Keyed by violations: the first pod that has them, and the number of other pods.
     let mut groups: BTreeMap<String, (String, usize)> = BTreeMap::new();
     for pod in pods.filter_map(|(_, entry)| try_decode::<Pod>(entry).ok()) {
         let Some(spec) = &pod.spec else { continue };

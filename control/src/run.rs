@@ -50,21 +50,21 @@ pub const KUBECONFIG_FILE: &str = "admin.kubeconfig";
 pub struct Config {
     /// Directory of the member's store, certificates and artifacts.
     pub data_dir: PathBuf,
-    /// What to do with that directory.
+    /// How to initialize or resume from that directory.
     pub beginning: StartMode,
     /// Where the API listens. Port 0 lets the kernel choose.
     pub listen: SocketAddr,
-    /// Where other members are listened to; `None` for a cluster of this process only.
+    /// The listen address for other members; `None` for a single-process cluster.
     pub listen_peers: Option<SocketAddr>,
-    /// The host that others are told instead of the addresses listened on.
+    /// The host that is advertised instead of the listen addresses.
     pub advertise: Option<String>,
-    /// What people call the member; `None` keeps its name, or makes one of its number.
+    /// The member's name; `None` keeps its current name, or derives one from its ID.
     pub name: Option<String>,
-    /// Range of Service addresses, as `127.43.0.0/16`; `None` keeps that of the cluster, or takes the default.
+    /// The range of Service addresses, such as `127.43.0.0/16`; `None` keeps the cluster's, or uses the default.
     pub service_cidr: Option<String>,
-    /// How long the certificates last that nodes get, who renew them after two thirds of it.
+    /// The lifetime of node certificates. Nodes renew them after two thirds of it.
     pub node_certificate_life: Duration,
-    /// How many requests are worked on at once.
+    /// Limits on concurrent requests.
     pub limits: Limits,
 }
 
@@ -76,9 +76,9 @@ pub struct Options {
     pub pod_range: Option<PodRange>,
     /// Raft's heartbeat interval and election timeout.
     pub timing: Timing,
-    /// When a silent node is marked unreachable.
+    /// When an unresponsive node is marked unreachable.
     pub nodes: NodeConfig,
-    /// How fast unreachable nodes lose their pods.
+    /// How fast pods are evicted from unreachable nodes.
     pub eviction: EvictionRates,
     /// Replaces the Pod Security modes of namespaces without labels.
     pub pod_security: Option<isopod_pod_security::Modes>,
@@ -106,7 +106,7 @@ impl Options {
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The directory is empty, and nothing says what to do about that.
+    /// The directory is empty, and neither creating nor joining a cluster was requested.
     #[error(
         "{} holds no member yet: start a new cluster with --init, or join one with --join HOST:6443 --token T (`isopod token create` on a machine of that cluster creates the token)",
         dir.display()
@@ -115,7 +115,7 @@ pub enum StartError {
         /// The directory.
         dir: PathBuf,
     },
-    /// There are no others that have its data.
+    /// There are no other members to fetch the data from.
     #[error("{} belongs to the only member of its cluster: no other member has its data", dir.display())]
     NobodyToAsk {
         /// The directory.
@@ -124,31 +124,31 @@ pub enum StartError {
     /// It could not be made the only member.
     #[error("cannot recover as a single-member cluster")]
     Recover(#[from] BackupError),
-    /// It has others, and was started in a way that does not reach them.
+    /// The cluster has other members, and this configuration cannot reach them.
     #[error("{} belongs to a cluster of several members: start it with `isopod server`", dir.display())]
     NotAlone {
         /// The directory.
         dir: PathBuf,
     },
-    /// Its Services have their addresses from another range.
+    /// The cluster uses a different Service range.
     #[error("this cluster's Service range is {stored} and cannot be changed to {asked}: omit --service-cidr")]
     OtherRange {
-        /// What the cluster was founded with.
+        /// The range that the cluster was created with.
         stored: ServiceRange,
-        /// What this start was told.
+        /// The range that was requested.
         asked: ServiceRange,
     },
-    /// The store does not say its range, and this one cannot be it.
+    /// The store records no range, and this one does not match the existing API Service.
     #[error(
         "this cluster's Service range begins at {first}, which does not match {range}: set it with --service-cidr"
     )]
     OtherFirstAddress {
         /// The address of `default/kubernetes`.
         first: std::net::Ipv4Addr,
-        /// What this start was told, or the default.
+        /// The requested range, or the default.
         range: ServiceRange,
     },
-    /// Its state is gone, and nobody else has it.
+    /// The member's state is lost, and no other member has it.
     #[error(
         "{} has lost its store, and there is no other member to fetch it from: run `isopod member reset`, and then `isopod backup restore` or start a new cluster",
         dir.display()
@@ -157,19 +157,19 @@ pub enum StartError {
         /// The directory.
         dir: PathBuf,
     },
-    /// What the directory says of its member cannot be read or written.
+    /// The member's record in the data directory cannot be read or written.
     #[error("cannot use the data directory")]
     Folder(#[from] data_dir::Error),
-    /// The cluster did not let it in.
+    /// The member could not join the cluster.
     #[error("cannot join the cluster")]
     Join(#[from] join::Error),
-    /// The range of Service addresses is not one.
+    /// The range of Service addresses is invalid.
     #[error("invalid Service range")]
     ServiceRange(#[from] InvalidRange),
     /// The data directory cannot be used; the message names the file.
     #[error("cannot open the store")]
     Store(#[from] OpenError),
-    /// Certificates cannot be read or made.
+    /// Certificates cannot be read or created.
     #[error("cannot prepare the cluster's certificates")]
     Certificates(#[from] ca::Error),
     /// TLS cannot be set up with them.
@@ -178,31 +178,31 @@ pub enum StartError {
     /// The registry's directory cannot be used.
     #[error("cannot open the artifact registry")]
     Registry(#[from] isopod_registry::OpenError),
-    /// The address is taken or not ours.
+    /// The address is in use or not local.
     #[error("cannot listen on {address}")]
     Listen {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// Whether it is that for other members, and not that of the API.
+        /// Whether it is the peer address rather than the API address.
         for_members: bool,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// All of a machine's addresses are none that others could be told.
+    /// A wildcard address cannot be advertised to other members.
     #[error(
         "cannot advertise {address} to other members: set --advertise-address to a host name or address of this machine"
     )]
     Unspecified {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
     },
-    /// The host that others shall be told means nothing.
+    /// The advertised host does not resolve.
     #[error("cannot resolve the advertised address {host}")]
     Advertise {
         /// The host.
         host: String,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -235,7 +235,7 @@ pub enum RunError {
     /// The store ended: its disk failed, or its log could not be written.
     #[error("the store failed")]
     Store(#[source] DriverError),
-    /// The other members took it out.
+    /// The member was removed from the cluster.
     #[error(
         "member {member} was removed from the cluster: stop the service and run `isopod member reset --data-dir {}`; the machine can then join again with a new token",
         dir.display()
@@ -249,29 +249,30 @@ pub enum RunError {
     /// A listener ended.
     #[error("the listener of {0} failed")]
     Listener(&'static str, #[source] io::Error),
-    /// A task panicked; the log says where.
+    /// A task panicked; the log has the location.
     #[error("a task of the member panicked")]
     Panicked(#[from] tokio::task::JoinError),
-    /// A part ended although nobody asked it to.
+    /// A component exited unexpectedly.
     #[error("{0} exited unexpectedly")]
     Ended(&'static str),
 }
 
 impl StartError {
-    /// Whether the member's data is damaged, and there is nobody who has it too.
+    /// Whether the member's data is damaged, and no other member has a copy.
     pub fn is_damaged(&self) -> bool {
         matches!(self, StartError::Store(OpenError::Damaged { .. }))
     }
 }
 
 impl RunError {
-    /// Whether the member's data cannot be trusted, so that it has to be fetched again from the others.
+    /// Whether the member's data cannot be trusted, so that it must be fetched again from the other members.
     pub fn wants_reseed(&self) -> bool {
         matches!(self, RunError::Store(DriverError::Diverged { .. } | DriverError::Forgot { .. }))
     }
 
-    /// How the member gets a state again that can be trusted, where that needs nobody's decision: what differs from most
-    /// others, or is older than what they were told, is fetched from them, what changed in memory is still right on the disk.
+    /// The start mode that restores a trustworthy state, if no operator decision is needed. State that differs from the
+    /// majority's, or is older than what the member acknowledged, is fetched from the others. State that is corrupt
+    /// only in memory is reloaded from disk.
     pub fn remedy(&self) -> Option<StartMode> {
         match self {
             RunError::Store(DriverError::Diverged { .. } | DriverError::Forgot { .. }) => {
@@ -283,7 +284,7 @@ impl RunError {
     }
 }
 
-/// A member that is listening; [`Member::run`] makes it work.
+/// A member with bound listeners; [`Member::run`] starts serving.
 pub struct Member {
     data_dir: PathBuf,
     own: MemberId,
@@ -312,10 +313,10 @@ pub struct Member {
 }
 
 impl Member {
-    /// Works until `shutdown`, or until a part fails. Stops in order: requests drain, controllers stop, the store
+    /// Runs until `shutdown`, or until a component fails. Stops in order: requests drain, controllers stop, the store
     /// flushes last.
     ///
-    /// Boxed, as [`Member::start`] is, so that it is compiled here, and not again in each program that waits for it.
+    /// Boxed, like [`Member::start`], so that it is compiled here and not again in each program that awaits it.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), RunError>> {
         Box::pin(self.run_parts(shutdown))
     }
@@ -364,7 +365,7 @@ impl Member {
                 has_store = false;
                 ended?.map_err(store_failed).and(Err(RunError::Ended("the store")))
             }
-            // Not when it ends with the driver, who knows why.
+            // Ignored if it ends along with the driver, whose error gives the cause.
             Ok(error) = &mut talking => Err(RunError::Listener("members", error)),
             _ = peers.removed() => Err(removed(own)),
             Some(ended) = parts.join_next() => Err(match ended? {
@@ -382,7 +383,7 @@ impl Member {
         if has_store {
             let stored = driver.await?.map_err(store_failed);
             outcome = match outcome {
-                // The parts end when the store does, and may be heard of first: it knows why.
+                // Components exit when the store does, and may be observed first. The store's error gives the cause.
                 Err(RunError::Ended(_)) => stored.and(outcome),
                 _ => outcome.and(stored),
             };
@@ -390,8 +391,8 @@ impl Member {
         outcome
     }
 
-    /// Resolves when the state has what every cluster has: in a new one shortly after [`Member::run`] began, in a
-    /// member that joined when it has been sent the state.
+    /// Resolves when the bootstrap objects exist: shortly after [`Member::run`] starts in a new cluster, or once a
+    /// joining member has received the state.
     pub fn has_state(&self) -> impl Future<Output = ()> + Send + use<> {
         let store = self.store.clone();
         let sign = bootstrap::last_key();
@@ -404,7 +405,7 @@ impl Member {
                     return;
                 }
                 match store.watch(KeyRange::key(sign.clone()), state.revision()) {
-                    // Whatever ends the wait, the state is looked at again.
+                    // However the wait ends, the state is checked again.
                     Ok(mut changes) => drop(changes.next().await),
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
@@ -412,22 +413,22 @@ impl Member {
         }
     }
 
-    /// The member's number in its cluster.
+    /// The member's ID in its cluster.
     pub fn id(&self) -> MemberId {
         self.own
     }
 
-    /// What people call it.
+    /// The member's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What was done with the data directory.
+    /// Whether the member resumed, created a cluster or joined one.
     pub fn began(&self) -> &StartOutcome {
         &self.began
     }
 
-    /// Where other members are listened to, with the port that the kernel chose.
+    /// The listen address for other members, with the port that the kernel chose.
     pub fn peer_address(&self) -> Option<SocketAddr> {
         self.peer_address
     }
@@ -447,7 +448,7 @@ impl Member {
         self.authority.certificate_pem()
     }
 
-    /// What its backups are taken from.
+    /// The source for this member's backups.
     pub fn backups(&self) -> isopod_backup::Source {
         self.handlers.backups.clone()
     }
@@ -457,7 +458,7 @@ impl Member {
         LocalNodes(Arc::clone(&self.handlers.membership))
     }
 
-    /// Its API for a node in this process, which is who its certificate says.
+    /// An API client for a node in this process, authenticated by the node's certificate.
     pub fn beside(&self, node: &IssuedCertificate) -> InProcessClient {
         let identity = Identity::from_certificate(&node.certificate_der());
         InProcessClient { handlers: Arc::clone(&self.handlers), identity: Arc::new(identity) }
@@ -473,13 +474,13 @@ impl Member {
     }
 }
 
-/// A part that works until it is told to stop, with its name for when it ends before.
+/// Runs a component, and returns its name, for the error if it exits before shutdown.
 async fn part(name: &'static str, work: impl Future<Output = ()> + Send) -> Result<&'static str, RunError> {
     work.await;
     Ok(name)
 }
 
-/// Messages to and from other members, until it fails; a member without others only waits.
+/// Exchanges messages with other members until that fails. Without a peer listener it never returns.
 async fn talk(peers: Peers, listener: Option<TcpListener>, store: Store) -> io::Error {
     let Some(listener) = listener else { return std::future::pending().await };
     let (known, member_store) = (store.clone(), MemberStore::of(&store));
@@ -488,6 +489,6 @@ async fn talk(peers: Peers, listener: Option<TcpListener>, store: Store) -> io::
     peers.run(listener, inbound).await
 }
 
-// Former names.
+// Aliases for API compatibility.
 #[doc(hidden)]
 pub use self::{InProcessClient as Beside, StartMode as Beginning, StartOutcome as Began};

@@ -41,15 +41,15 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-/// Connections at once, if the system gives so many descriptors. Each costs some tens of kilobytes; past the bound new
-/// ones wait in the kernel's queue.
+/// Maximum concurrent connections, if the descriptor limit allows. Each uses some tens of kilobytes; further ones wait
+/// in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 16_384;
-/// Connections of callers who are not known: in their handshake, or anonymous.
+/// Maximum unauthenticated connections: in their handshake, or anonymous.
 const UNAUTHENTICATED_MAX: usize = 1024;
-/// Time that requests in flight get when the member stops.
+/// Grace period for requests in flight when the member stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a connection is answered with.
+/// The request handlers of a connection.
 pub(crate) struct Handlers {
     pub(crate) api: Arc<Api>,
     pub(crate) access: Access,
@@ -95,7 +95,7 @@ async fn accept(
     loop {
         while connections.try_join_next().is_some() {}
         let permit = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
-        // Cancel-safe: `accept` takes no connection when dropped.
+        // Cancel-safe: `accept` loses no connection when dropped.
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown.cancelled() => break,
@@ -116,7 +116,7 @@ async fn accept(
             drop(permit);
         });
     }
-    // Whoever connects now is refused at once, and need not wait for an answer that will not come.
+    // New connections are now refused immediately, instead of waiting for a response that never comes.
     drop(listener);
     let drained =
         tokio::time::timeout(DRAIN_TIMEOUT, async { while connections.join_next().await.is_some() {} });
@@ -127,8 +127,8 @@ async fn accept(
     Ok(())
 }
 
-/// Raises the limit of open files as far as may be, and leaves half of it to everything that is no connection: a store
-/// that cannot open a file stops.
+/// Raises the open file limit to its maximum, and reserves half of it for other uses than connections: a store that
+/// cannot open a file stops.
 fn connections_max() -> usize {
     let mut limit = getrlimit(Resource::Nofile);
     let wanted = Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -143,20 +143,20 @@ fn connections_max() -> usize {
     max
 }
 
-/// The API for a caller in this process: the same answers without a connection.
+/// An API client for callers in this process: the same responses without a connection.
 pub struct InProcessClient {
     pub(crate) handlers: Arc<Handlers>,
     pub(crate) identity: Arc<Identity>,
 }
 
 impl InProcessClient {
-    /// Answers a request. Never fails: errors are answers.
+    /// Handles a request. Never fails: errors become responses.
     pub fn answer(&self, request: Request<Full<Bytes>>) -> BoxFuture<'static, Response<ResponseBody>> {
         answer(&self.handlers, Arc::clone(&self.identity), request)
     }
 }
 
-/// One request. Boxed, so that the connection's own future does not carry every verb's inside.
+/// Handles one request. Boxed, so that the connection's future does not embed the future of every verb.
 fn answer<B>(
     handlers: &Handlers,
     identity: Arc<Identity>,

@@ -386,7 +386,7 @@ async fn a_node_whose_process_ended_is_given_up_long_before_a_silent_one() {
     cluster.stop().await;
 }
 
-/// Options that only name what becomes of dependents.
+/// Delete options with only a propagation policy.
 fn propagating(propagation: Option<Propagation>) -> DeleteOptions {
     DeleteOptions { propagation, ..DeleteOptions::default() }
 }

@@ -9,9 +9,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::keep;
 
-/// Servers that extend the API, and many that only let its users in, read it at their start.
+/// The ConfigMap that extension API servers, and many servers that only delegate authentication, read at startup.
 const AUTHENTICATION: &str = "extension-apiserver-authentication";
-/// Creates what is missing, and corrects what extension servers read.
+/// Creates missing objects, and updates the ConfigMap for extension servers.
 pub(super) async fn create(objects: &Objects, root_ca_pem: &str) -> Result<(), Status> {
     let allowed_names = format!("[{:?}]", isopod_aggregation::FRONT_PROXY_USER);
     let data = [

@@ -13,8 +13,8 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlic
 
 use super::{API, API_PORT_NAME, metadata};
 
-/// The APIs of those that vote and stay, in the order of their numbers; that of this member alone while no record says
-/// anything, in the first moments of a cluster. A host that has no address now is left out.
+/// The API addresses of the voters that are not leaving, ordered by member ID. Falls back to this member's address
+/// while there are no records, as in a new cluster. Hosts that do not resolve are omitted.
 pub(super) async fn of(
     records: &BTreeMap<MemberId, Record>,
     voters: &[MemberId],
@@ -36,7 +36,7 @@ pub(super) async fn of(
     if places.is_empty() { vec![reachable(own)] } else { places }
 }
 
-/// A wildcard is no address that anybody could connect to.
+/// Replaces a wildcard address, to which clients cannot connect.
 pub(super) fn reachable(listens: SocketAddr) -> SocketAddr {
     let ip = match listens.ip() {
         ip if !ip.is_unspecified() => ip,
@@ -46,7 +46,7 @@ pub(super) fn reachable(listens: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listens.port())
 }
 
-/// Places with the same port, each group where its first was.
+/// Groups addresses by family and port, in order of first appearance.
 fn by_port(places: &[SocketAddr]) -> Vec<Vec<SocketAddr>> {
     let mut groups: Vec<Vec<SocketAddr>> = Vec::new();
     let is_same =
@@ -91,7 +91,7 @@ pub(super) fn slices(places: &[SocketAddr]) -> Vec<EndpointSlice> {
     slices.collect()
 }
 
-/// Whether a slice was made here.
+/// Whether this module created the slice.
 pub(super) fn is_ours(slice: &EndpointSlice) -> bool {
     let meta = &slice.metadata;
     let labels = meta.labels.as_ref().and_then(|labels| labels.get(SERVICE_NAME));
@@ -100,7 +100,7 @@ pub(super) fn is_ours(slice: &EndpointSlice) -> bool {
         && name.is_some_and(|rest| rest.is_empty() || rest.starts_with("-ipv"))
 }
 
-/// The same in the older form, which has room for several ports in one object.
+/// The same addresses as a legacy Endpoints object, which can hold several ports.
 pub(super) fn endpoints(places: &[SocketAddr]) -> Endpoints {
     let subset = |group: &Vec<SocketAddr>| {
         let port = EndpointPort {

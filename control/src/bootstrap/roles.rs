@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::keep;
 
-/// Creates and completes them, all at once: the writes share Raft entries.
+/// Creates and reconciles them concurrently, so that the writes share Raft entries.
 pub(super) async fn create(objects: &Objects) -> Result<(), Status> {
     let roles = defaults::roles().into_iter().map(|role| keep(objects, role, completed_role));
     let bindings = defaults::bindings().into_iter().map(|binding| keep(objects, binding, completed_binding));
@@ -20,8 +20,8 @@ pub(super) async fn create(objects: &Objects) -> Result<(), Status> {
     remove_former_metrics_reader(objects).await
 }
 
-/// Earlier releases created this role, whose name kube-prometheus and metrics-server use for their own. It is removed
-/// unless somebody changed it or is bound to it.
+/// Removes a role that earlier releases created, whose name kube-prometheus and metrics-server also use. It is kept if
+/// it was modified or is bound.
 async fn remove_former_metrics_reader(objects: &Objects) -> Result<(), Status> {
     const NAME: &str = "system:aggregated-metrics-reader";
     let Some(stored) = objects.get::<ClusterRole>("", NAME).await? else { return Ok(()) };
@@ -45,7 +45,7 @@ fn is_left_alone(meta: &ObjectMeta) -> bool {
     annotation.is_some_and(|value| value == "false")
 }
 
-/// The labels with those that are missing; `None` when none is.
+/// The metadata with the default labels restored; `None` if they are unchanged.
 fn completed_meta(stored: &ObjectMeta, wanted: &ObjectMeta) -> Option<ObjectMeta> {
     let (mut meta, labels) = (stored.clone(), wanted.labels.clone().unwrap_or_default());
     meta.labels.get_or_insert_default().extend(labels);
@@ -59,7 +59,7 @@ fn completed_role(stored: &ClusterRole, wanted: &ClusterRole) -> Option<ClusterR
     let own = stored.rules.as_deref().unwrap_or_default();
     let missing = uncovered(own, wanted.rules.as_deref().unwrap_or_default());
     let meta = completed_meta(&stored.metadata, &wanted.metadata);
-    // The rules of a role that is made of others are the controller's.
+    // The aggregation controller manages the rules of an aggregated role.
     let aggregation = stored.aggregation_rule.clone().or_else(|| wanted.aggregation_rule.clone());
     if missing.is_empty() && meta.is_none() && aggregation == stored.aggregation_rule {
         return None;
@@ -71,7 +71,7 @@ fn completed_role(stored: &ClusterRole, wanted: &ClusterRole) -> Option<ClusterR
     })
 }
 
-/// A binding to another role is somebody's own doing, and a role cannot be changed.
+/// A binding to a different role is left alone: a user created it, and `roleRef` is immutable.
 fn completed_binding(stored: &ClusterRoleBinding, wanted: &ClusterRoleBinding) -> Option<ClusterRoleBinding> {
     if is_left_alone(&stored.metadata) || stored.role_ref != wanted.role_ref {
         return None;

@@ -11,7 +11,7 @@ use super::keep;
 
 const NAME: &str = "local-path";
 
-/// Creates it if it is missing. What users change of it stays.
+/// Creates the class if it is missing. Users' changes are preserved.
 pub(super) async fn create(objects: &Objects) -> Result<(), Status> {
     let class = StorageClass {
         metadata: ObjectMeta {

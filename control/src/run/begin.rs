@@ -19,41 +19,41 @@ use jiff::Timestamp;
 
 use super::{Config, Options, StartError};
 
-/// What to do with a data directory.
+/// How to start from a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartMode {
-    /// Go on with the member that lives in it; an empty directory is an error.
+    /// Resume the existing member; an empty directory is an error.
     Continue,
-    /// Found a cluster when it is empty.
+    /// Create a cluster if the directory is empty.
     Found,
-    /// Go on alone with what its member has, as a new cluster: the others are lost for good.
+    /// Start a new single-member cluster from this member's data, because the others are permanently lost.
     ForceNewCluster,
-    /// Go on with its member, whose store is set aside and fetched anew from the others.
+    /// Resume the member, but set its store aside and fetch it again from the others.
     Reseed,
-    /// Join a cluster when it is empty.
+    /// Join a cluster if the directory is empty.
     Join {
         /// `host:port` of the API of a member.
         server: String,
-        /// Lets it in.
+        /// The join token.
         token: JoinToken,
     },
 }
 
-/// What was done with it.
+/// How the member started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartOutcome {
-    /// Its member goes on.
+    /// An existing member resumed.
     Continued,
     /// It is the first member of a new cluster.
     Founded,
     /// It has joined.
     Joined {
-        /// What the person should know.
+        /// A warning for the operator.
         warning: Option<String>,
     },
 }
 
-/// A member that is decided.
+/// A member's resolved identity.
 pub(super) struct Identity {
     pub(super) directory: DataDir,
     pub(super) service_cidr: String,
@@ -61,7 +61,8 @@ pub(super) struct Identity {
     pub(super) began: StartOutcome,
 }
 
-/// Decides, and writes down who is new. What changes of a member that goes on is written once its store has agreed.
+/// Resolves the identity, and persists it for a new member. Changes to an existing member are written once its store
+/// has accepted them.
 pub(super) async fn begin(
     config: &Config,
     options: Options,
@@ -150,7 +151,7 @@ fn found(config: &Config, cluster_version: ClusterVersion) -> Result<Identity, S
     Ok(Identity { directory, service_cidr, authority, began: StartOutcome::Founded })
 }
 
-/// Writes down what the cluster said.
+/// Persists the cluster's response to a join.
 fn take_in(
     config: &Config,
     server: &str,

@@ -8,18 +8,17 @@ use tokio::net::TcpListener;
 
 use super::StartError;
 
-/// A bound listener, and its address as others are told.
+/// A bound listener and its advertised address.
 pub(super) struct Listening {
     pub(super) listener: TcpListener,
-    /// With the port that the kernel chose where none was named.
+    /// The bound address, with the port that the kernel chose if none was given.
     pub(super) bound: SocketAddr,
     /// `host:port`
     pub(super) advertised: String,
 }
 
 impl Listening {
-    /// Binds the API's address. One that stands for all of the machine's is reached through loopback, unless a host is
-    /// named.
+    /// Binds the API's address. A wildcard address is advertised as loopback, unless a host is given.
     pub(super) async fn api(address: SocketAddr, host: Option<&str>) -> Result<Listening, StartError> {
         let (listener, bound) = bind(address, false)?;
         let advertised = match host {
@@ -29,8 +28,7 @@ impl Listening {
         Ok(Listening { listener, bound, advertised })
     }
 
-    /// Binds the address for other members, who are on other machines: they must be told one that means something
-    /// there.
+    /// Binds the peer address. Other members are on other machines, so the advertised address must be usable there.
     pub(super) async fn peers(address: SocketAddr, host: Option<&str>) -> Result<Listening, StartError> {
         let advertised_port = |port| async move {
             match host {
@@ -47,7 +45,7 @@ impl Listening {
     }
 }
 
-/// Binds, and says which port the kernel chose where none was named.
+/// Binds, and returns the address with the port that the kernel chose if none was given.
 fn bind(address: SocketAddr, for_members: bool) -> Result<(TcpListener, SocketAddr), StartError> {
     let failed = |source| StartError::Listen { address, for_members, source };
     let listener = std::net::TcpListener::bind(address).map_err(failed)?;
@@ -56,7 +54,7 @@ fn bind(address: SocketAddr, for_members: bool) -> Result<(TcpListener, SocketAd
     TcpListener::from_std(listener).map(|listener| (listener, bound)).map_err(failed)
 }
 
-/// A host that others shall use must at least mean something here.
+/// An advertised host must at least resolve on this machine.
 async fn advertise(host: &str, port: u16) -> Result<String, StartError> {
     let address = match host.parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, port).to_string(),
@@ -75,8 +73,8 @@ fn reached_at(listener: SocketAddr) -> SocketAddr {
     }
 }
 
-/// What the API's certificate is for: the address listened on, loopback, the API's own Service address
-/// (`default/kubernetes`), the names inside the cluster, and the host that others are told.
+/// The subject alternative names of the API's certificate: the listen address, loopback, the API's Service address
+/// (`default/kubernetes`), the in-cluster names, and the advertised host.
 pub(super) fn certified(listen: IpAddr, service: Ipv4Addr, host: Option<&str>) -> (Vec<IpAddr>, Vec<&str>) {
     let mut ips = vec![IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(service)];
     let mut names = tls::API_NAMES.to_vec();

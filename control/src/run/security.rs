@@ -29,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Security {
     /// The key of the store's files; `None` keeps one in the data directory.
     pub encryption_key_file: Option<PathBuf>,
-    /// The audit log, if one is wanted.
+    /// The audit log, if enabled.
     pub audit: Option<isopod_audit::Config>,
     /// The provider whose tokens are accepted, if any.
     pub oidc: Option<oidc::Config>,
@@ -148,7 +148,7 @@ impl Encryption {
         registry.register("isopod_store_encryption_pending_files", help, self.pending.clone());
     }
 
-    /// Works until `shutdown`.
+    /// Runs until `shutdown`.
     pub(super) async fn run(self, store: Store, shutdown: CancellationToken) {
         let mut is_done = false;
         loop {

@@ -40,9 +40,9 @@ use crate::leader::{self, Singletons};
 use crate::serve::Handlers;
 
 impl Member {
-    /// Opens the data directory, after founding or joining a cluster when it is empty, binds the addresses and writes the
-    /// kubeconfig. Nothing is served before [`Member::run`]. The addresses are bound first, so that a taken port changes
-    /// nothing on disk.
+    /// Opens the data directory, first creating or joining a cluster if it is empty, binds the addresses and writes the
+    /// kubeconfig. Nothing is served before [`Member::run`]. The addresses are bound first, so that a port in use
+    /// changes nothing on disk.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Member, StartError>> {
         Box::pin(async move {
             let path = config.data_dir.clone();
@@ -54,7 +54,7 @@ impl Member {
         })
     }
 
-    /// As [`Member::start`], with other than the default options.
+    /// Like [`Member::start`], with custom options.
     pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Member, SetupError>> {
         Box::pin(Self::open(config, options))
     }
@@ -170,7 +170,7 @@ fn follower(
     }
 }
 
-/// What most of a member is made of.
+/// The dependencies shared by most of a member's components.
 struct Parts<'a> {
     config: &'a Config,
     secured: Secured,
@@ -365,7 +365,7 @@ impl Parts<'_> {
     }
 }
 
-/// The range that the store says, as that of a restored directory does; else the one that is asked for, or is `known` otherwise.
+/// The stored range, as in a restored directory; else the requested one, or else `known`.
 fn service_range(
     store: &Store,
     asked: Option<ServiceRange>,
@@ -380,7 +380,7 @@ fn service_range(
         (None, Some(asked)) => asked,
         (None, None) => known.parse()?,
     };
-    // A store that does not say it yet still has a Service at the range's first address.
+    // A store without a recorded range still has the API's Service at the range's first address.
     let key = isopod_spec::registry::kind_of::<Service>().key("default", "kubernetes");
     let api = state.get(&key).and_then(|entry| isopod_storage::stored::try_decode::<Service>(entry).ok());
     match api.and_then(|api| api.spec?.cluster_ip?.parse().ok()) {
@@ -389,8 +389,8 @@ fn service_range(
     }
 }
 
-/// Opens the store. Where it is damaged and there are others, they have it: this member takes it from them. First makes this
-/// member the only one, when that is asked for and it is not.
+/// Opens the store. If it is damaged and there are other members, fetches it from them. If a new cluster is forced and
+/// this member is not the only voter, first makes it the only one.
 async fn open_store(
     config: &Config,
     timing: Timing,

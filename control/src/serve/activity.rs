@@ -16,34 +16,34 @@ use tokio::time::Instant;
 
 use super::stall::{Chunk, Progress, Responses};
 
-/// What a stranger may leave untaken on one connection, and what the shortest answer counts as.
+/// Maximum unsent response bytes per unauthenticated connection, and the minimum charged per response.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
 const RESPONSE_BYTES_MIN: usize = 1 << 10;
 
-/// How long connections may have no request open.
+/// Idle timeouts: how long a connection may have no open request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Idle {
-    /// One on which somebody is known.
+    /// For authenticated connections.
     pub(super) known: Duration,
-    /// One of a stranger.
+    /// For unauthenticated connections.
     pub(super) unauthenticated: Duration,
 }
 
-/// What a connection is doing.
+/// The activity of one connection.
 pub(super) struct Activity {
     began: Instant,
     open: AtomicUsize,
     /// Milliseconds from `began` to the end of the last request.
     last: AtomicU64,
     is_known: AtomicBool,
-    /// Bytes of answers to a stranger that were not sent to their end.
+    /// Bytes of unauthenticated responses that are not completely sent.
     untaken: AtomicUsize,
-    /// How its answers get on.
+    /// The progress of its responses.
     pub(super) answers: Responses,
 }
 
 impl Activity {
-    /// A connection that begins now.
+    /// The activity of a new connection.
     pub(super) fn new() -> Arc<Activity> {
         Arc::new(Activity {
             began: Instant::now(),
@@ -61,12 +61,12 @@ impl Activity {
         Open { activity: Arc::clone(self), untaken: None }
     }
 
-    /// Somebody on this connection has shown who they are; whether that is news.
+    /// Marks the connection as authenticated; returns true the first time.
     pub(super) fn mark_authenticated(&self) -> bool {
         !self.is_known.swap(true, Ordering::Relaxed)
     }
 
-    /// Returns when no request was open for too long.
+    /// Returns when the idle timeout expires.
     pub(super) async fn idle(&self, limits: Idle) {
         loop {
             let limit =
@@ -82,13 +82,13 @@ impl Activity {
     }
 }
 
-/// A request that is not answered to its end.
+/// A request whose response is not completely sent.
 pub(super) struct Open {
     activity: Arc<Activity>,
     untaken: Option<UnsentBytes>,
 }
 
-/// So many bytes count against a stranger while this lives.
+/// Charges bytes to an unauthenticated connection until dropped.
 struct UnsentBytes(Arc<Activity>, usize);
 
 impl Drop for UnsentBytes {
@@ -97,7 +97,8 @@ impl Drop for UnsentBytes {
     }
 }
 
-/// Bytes that count until they have left: HTTP/2 takes all of a body as soon as the client has room for one byte.
+/// Bytes that are charged until they are sent: HTTP/2 takes a whole body as soon as the client's window has room for
+/// one byte.
 struct Counted {
     bytes: Bytes,
     _untaken: UnsentBytes,
@@ -110,7 +111,8 @@ impl AsRef<[u8]> for Counted {
 }
 
 impl Open {
-    /// Notes that the answer is there. False when it goes to a stranger, who has left too much untaken: no account has that.
+    /// Records that the response is ready. False if the connection is unauthenticated and has too many unsent bytes,
+    /// which no caller's quota covers.
     pub(super) fn is_answered(&mut self, body: &ResponseBody) -> bool {
         if self.activity.is_known.load(Ordering::Relaxed) {
             return true;
@@ -131,7 +133,7 @@ impl Drop for Open {
     }
 }
 
-/// The body of an answer, whose request is open until it was sent.
+/// A response body that keeps its request open until it is sent.
 pub(super) struct TrackedBody {
     body: ResponseBody,
     open: Open,
@@ -139,12 +141,12 @@ pub(super) struct TrackedBody {
 }
 
 impl TrackedBody {
-    /// This body of that request.
+    /// Wraps `body`, with stall detection.
     pub(super) fn new(body: ResponseBody, open: Open) -> TrackedBody {
         TrackedBody { body, progress: open.activity.answers.begin(), open }
     }
 
-    /// The same for an answer that may stand still for as long as its reader likes.
+    /// Wraps `body` without stall detection, for a response whose reader may pause indefinitely.
     pub(super) fn unhurried(body: ResponseBody, open: Open) -> TrackedBody {
         TrackedBody { body, progress: Arc::default(), open }
     }

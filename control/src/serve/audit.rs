@@ -14,7 +14,7 @@ use isopod_kubelet_client::body::ResponseBody;
 use isopod_spec::status::Status;
 use isopod_storage::admission::AuditAnnotations;
 
-/// Runs `handle` for a request from `peer`, whose certificate says `identity`.
+/// Runs `handle` for a request from `peer`, whose certificate has `identity`.
 pub(super) fn record<B>(
     log: Option<&AuditLog>,
     (peer, identity): (IpAddr, &Identity),

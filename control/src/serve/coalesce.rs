@@ -13,17 +13,17 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// No more than this is gathered.
+/// Maximum bytes buffered.
 const GATHERED_MAX: usize = 32 << 10;
-/// A write of this size is worth a call of its own, and is not copied.
+/// Writes of this size are passed through without copying.
 const LARGE: usize = 8 << 10;
 
-/// Counts the turns of a task.
+/// Counts the polls of a task.
 #[derive(Clone, Default)]
 pub(super) struct Turns(Arc<AtomicU64>);
 
 impl Turns {
-    /// Runs `future`, which holds the stream that these turns are for, if it has any.
+    /// Runs `future`, which owns the stream, and counts its polls in `turns` if given.
     pub(super) async fn count<F: Future>(turns: Option<&Turns>, future: F) -> F::Output {
         let mut future = pin!(future);
         std::future::poll_fn(|cx| {
@@ -40,13 +40,13 @@ impl Turns {
     }
 }
 
-/// Wraps a stream; what is written to it leaves one turn after it is flushed, or when there is much of it.
+/// Wraps a stream; written data is sent one poll after it is flushed, or when the buffer is full.
 pub(super) struct Coalesce<S> {
     stream: S,
-    /// `None` for a stream that passes everything on at once.
+    /// `None` disables coalescing.
     turns: Option<Turns>,
     gathered: BytesMut,
-    /// The turn in which the first of `gathered` was written.
+    /// The poll in which the first byte of `gathered` was written.
     since: u64,
 }
 
@@ -64,7 +64,7 @@ impl<S: AsyncWrite + Unpin> Coalesce<S> {
                 written => self.gathered.advance(written),
             }
         }
-        // A connection that rests holds nothing.
+        // An idle connection holds no buffer.
         self.gathered = BytesMut::new();
         Poll::Ready(Ok(()))
     }
@@ -131,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    /// What lies in the pipe now.
+    /// The bytes currently in the pipe.
     async fn there(far: &mut tokio::io::DuplexStream) -> Vec<u8> {
         let mut bytes = vec![0; 64 << 10];
         let read = tokio::time::timeout(std::time::Duration::ZERO, far.read(&mut bytes)).await;
@@ -154,7 +154,7 @@ mod tests {
                 assert!(!stream.gathered.is_empty());
                 return Poll::Pending;
             }
-            // It was woken though nothing else happened.
+            // The task was woken without any other event.
             Pin::new(&mut stream).poll_flush(cx)
         });
         Turns::count(Some(&turns), talk).await.expect("it is flushed");

@@ -30,31 +30,31 @@ use super::coalesce::{Coalesce, Turns};
 use super::write_timeout::WriteTimeout;
 use super::{Handlers, answer, audit};
 
-/// HTTP/2 as TLS negotiates it.
+/// The ALPN identifier of HTTP/2.
 const HTTP2: &[u8] = b"h2";
-/// Time for a TLS handshake.
+/// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for a request's header over HTTP/1, and between two requests there: upstream's.
+/// HTTP/1 timeout for a request's headers and between requests, as upstream.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
-/// How long a connection may have no request open: upstream's for those who are known.
+/// Idle timeouts; the one for authenticated connections matches upstream.
 const IDLE: Idle = Idle { known: Duration::from_secs(90), unauthenticated: Duration::from_secs(10) };
-/// What is left of a connection that has nothing to do, or whose place is needed, gets so long to end in good order.
+/// Time allowed for the graceful close of an idle or evicted connection.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A client that takes nothing of what it is sent, or of one answer, for so long is cut off.
+/// A client that reads nothing from the connection, or from one response, for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// After so long without a sign of life the kernel asks whether the client's machine is there.
+/// Idle time before the kernel sends TCP keepalive probes.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
 const PROBE_EVERY: Duration = Duration::from_secs(10);
 const PROBES: u32 = 3;
 
-/// Streams of one HTTP/2 connection: informers of a large operator are some tens, load tests some hundreds.
+/// Maximum streams per HTTP/2 connection: a large operator's informers use tens, load tests hundreds.
 pub(super) const STREAMS_MAX: u32 = 1024;
-/// Streams that the client took back before they were looked at; more end the connection ("rapid reset").
+/// Maximum streams that the client may reset before they are accepted; more close the connection ("rapid reset").
 const RESETS_MAX: usize = 20;
-/// Header fields of one request over HTTP/1, and their bytes over either.
+/// Maximum header fields per HTTP/1 request, and maximum header bytes in either protocol.
 const HEADERS_MAX: usize = 128;
 const HEADER_BYTES_MAX: u32 = 64 << 10;
-/// What a client may send of bodies before they are asked for: of one stream, and of all.
+/// Flow-control windows for request bodies: per stream, and per connection.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 
@@ -100,16 +100,16 @@ pub(super) async fn run(
         }
     });
     let builder = builder();
-    // Over HTTP/1 there is one answer at a time, and nothing to gather.
+    // HTTP/1 has one response at a time, so there is nothing to coalesce.
     let turns = (tls.get_ref().1.alpn_protocol() == Some(HTTP2)).then(Turns::default);
     let stream = WriteTimeout::new(tls, WRITE_TIMEOUT);
     let stream = TokioIo::new(Coalesce::new(stream, turns.clone()));
     let served = builder.serve_connection_with_upgrades(stream, service);
     tokio::pin!(served);
     let ended = async {
-        // In this set they are looked at only when one has come, and not whenever the connection has anything to do.
+        // In this set the future is polled only when it is woken, not whenever the connection has work.
         let mut reasons: FuturesUnordered<_> = [client.reason_to_end(&shutdown)].into_iter().collect();
-        // Cancel-safe: the connection is pinned outside and polled on after whatever ends it.
+        // Cancel-safe: the connection is pinned outside, and polled again after the other branch completes.
         let reason = tokio::select! {
             result = served.as_mut() => return result,
             Some(reason) = reasons.next() => reason,
@@ -125,22 +125,22 @@ pub(super) async fn run(
     }
 }
 
-/// Text without a known end, which a person may read in a pager. A caller has only so many such answers open.
+/// Whether the response is streamed text, which a user may read in a pager. A quota limits how many a caller has open.
 fn is_log(response: &http::Response<ResponseBody>) -> bool {
     let kind = response.headers().get(http::header::CONTENT_TYPE);
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"))
         && http_body::Body::size_hint(response.body()).upper().is_none()
 }
 
-/// Who is at the other end, and what they do.
+/// The identity and activity of a connection's client.
 struct Client {
     identity: Arc<Identity>,
-    /// When the certificate ends that says so, and the connection with it.
+    /// When the client certificate expires, which closes the connection.
     until: Option<Instant>,
     activity: Arc<Activity>,
-    /// Cancelled when a stranger's place is needed, or it takes too much.
+    /// Cancelled when an unauthenticated connection's slot is needed, or it exceeds its limits.
     evicted: CancellationToken,
-    /// Until somebody is known. Never held while anything waits.
+    /// Held until the client authenticates. The lock is never held across an await.
     slot: Mutex<Option<UnauthenticatedSlot>>,
 }
 
@@ -161,7 +161,7 @@ impl Client {
         client
     }
 
-    /// Notes when an answer went to somebody who is known.
+    /// Marks the connection as authenticated if the response says so.
     fn look_at(&self, response: &mut http::Response<ResponseBody>) {
         if response.extensions_mut().remove::<Authenticated>().is_some() {
             self.is_known();
@@ -182,7 +182,7 @@ impl Client {
                 None => std::future::pending().await,
             }
         };
-        // Cancel-safe: all only look.
+        // Cancel-safe: no branch has side effects.
         tokio::select! {
             () = shutdown.cancelled() => Reason::Shutdown,
             () = self.activity.idle(IDLE) => Reason::Unwanted,
@@ -193,15 +193,16 @@ impl Client {
     }
 }
 
-/// Why this side ends a connection.
+/// Why the server closes a connection.
 enum Reason {
-    /// The member stops, and knows how long it waits.
+    /// The member is stopping, and applies its own drain timeout.
     Shutdown,
-    /// It has nothing to do, an answer is not taken, a stranger's place is needed, or its certificate has ended.
+    /// The connection is idle, a response is stalled, its unauthenticated slot is needed, or its certificate has
+    /// expired.
     Unwanted,
 }
 
-/// Answers leave at once, and a machine that has vanished is noticed.
+/// Sets `TCP_NODELAY`, and keepalive to detect vanished peers.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
@@ -225,7 +226,7 @@ fn expiry_warning(certificate: &CertificateDer<'_>, handlers: &Handlers) -> Opti
     format!("299 - \"{text}\"").try_into().ok()
 }
 
-/// When the certificate ends; `None` if the clock does not count so far.
+/// When the certificate expires; `None` if that is beyond the clock's range.
 fn end_of(certificate: &CertificateDer<'_>) -> Option<Instant> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let left = parsed.validity().time_to_expiration().and_then(|left| left.try_into().ok());

@@ -1,4 +1,4 @@
-//! Identifies the caller of the registry, and answers the registry's questions about the caller's rights.
+//! Authenticates callers of the registry, and checks their permissions for it.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use isopod_auth::{Access, Attributes, Identity};
 use isopod_cluster::membership::serve::error;
 use isopod_registry::{Body, BoxError, Caller, RESOURCE, Registry, Right};
 
-/// A user, and the policy that decides for them.
+/// A user, and the authorizer that checks their permissions.
 pub(crate) struct User<'a> {
     pub(crate) access: &'a Access,
     pub(crate) identity: &'a Identity,
@@ -76,7 +76,7 @@ where
     let user = User { access: &access, identity: &identity };
     let mut confirmed = Ok(());
     if !user.may_request(&request.method().as_str().to_ascii_lowercase(), request.uri().path()) {
-        // What was granted before this request counts.
+        // Permissions granted before this request must take effect.
         match user.user() {
             Some(_) => confirmed = access.confirm().await,
             None => _ = access.caught_up().await,

@@ -10,37 +10,37 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 
-/// Looks within the time that an answer may stand still: it is found at most a quarter of that time late.
+/// Checks per stall timeout: a stall is detected at most a quarter of the timeout late.
 const LOOKS: u32 = 4;
 
-/// The answers of one connection.
+/// The responses of one connection.
 #[derive(Default)]
 pub(super) struct Responses {
-    /// Never held while anything waits.
+    /// Never held across an await.
     all: Mutex<Vec<Weak<Progress>>>,
 }
 
-/// How one answer gets on. Lives as long as its body or a chunk of it.
+/// The progress of one response. Lives as long as its body or any of its chunks.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// Bytes that were handed on and have not left.
+    /// Bytes passed to the connection and not yet sent.
     waiting: AtomicUsize,
-    /// Looks that found bytes waiting since it last moved.
+    /// Checks that found pending bytes since the last progress.
     looks: AtomicU32,
 }
 
-/// A part of an answer on its way out.
+/// A response chunk that is being sent.
 pub(super) struct Chunk {
     bytes: Bytes,
     of: Arc<Progress>,
 }
 
 impl Responses {
-    /// One more answer.
+    /// Registers a response.
     pub(super) fn begin(&self) -> Arc<Progress> {
         let progress = Arc::default();
         let mut all = self.lock();
-        // Those that have ended go before the list grows, and leave room for as many as stay.
+        // Before the list grows, drop finished responses and reserve room for as many as remain.
         if all.len() == all.capacity() {
             all.retain(|answer| answer.strong_count() > 0);
             let open = all.len();
@@ -50,14 +50,14 @@ impl Responses {
         progress
     }
 
-    /// Returns when an answer has stood still for `limit`.
+    /// Returns when a response has made no progress for `limit`.
     pub(super) async fn stalled(&self, limit: Duration) {
         while !self.look() {
             tokio::time::sleep(limit / LOOKS).await;
         }
     }
 
-    /// Whether an answer has not moved since [`LOOKS`] looks ago.
+    /// Whether a response has made no progress in the last [`LOOKS`] checks.
     fn look(&self) -> bool {
         self.lock().iter().filter_map(Weak::upgrade).any(|answer| {
             answer.waiting.load(Ordering::Relaxed) > 0
@@ -71,7 +71,7 @@ impl Responses {
 }
 
 impl Chunk {
-    /// These bytes of that answer wait from now on.
+    /// Counts these bytes as pending for the response.
     pub(super) fn new(bytes: Bytes, of: &Arc<Progress>) -> Chunk {
         of.waiting.fetch_add(bytes.len(), Ordering::Relaxed);
         Chunk { bytes, of: Arc::clone(of) }

@@ -29,7 +29,7 @@ use super::UNAUTHENTICATED_MAX;
 use super::connection::STREAMS_MAX;
 use crate::run::{Config, Limits, Member, StartMode};
 
-/// Longest wait for something that must happen.
+/// Test timeout for events that must happen.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A member in this process.
@@ -76,7 +76,7 @@ impl Host {
         host.running.expect("it runs").await.expect("no panic");
     }
 
-    /// TLS as this user, or as nobody.
+    /// A TLS configuration for this user, or an anonymous one.
     fn tls(&self, user: Option<&Subject>, protocol: &[u8]) -> Arc<ClientConfig> {
         let mut config = match user {
             Some(user) => {
@@ -102,7 +102,7 @@ impl Host {
         self.connect(self.tls(None, protocol)).await
     }
 
-    /// What the administrator is answered, on a connection of its own.
+    /// The status of an administrator's request on a new connection.
     async fn ask(&self, path: &str) -> Option<StatusCode> {
         self.answer(path).await.ok()
     }
@@ -117,12 +117,12 @@ impl Host {
         Ok(status)
     }
 
-    /// What the member ends first when it is sent these frames. They are the administrator's, who is not closed for
-    /// being a stranger.
+    /// The member's first stream reset or connection close after these frames. They are sent as the administrator, so
+    /// that the limits on unauthenticated connections do not apply.
     async fn end_after(&self, frames: impl Iterator<Item = Frame>) -> End {
         let mut stream = self.connect(self.tls(Some(&Subject::admin()), b"h2")).await;
         let said: Vec<u8> = PREFACE.iter().copied().chain(frames.flat_map(|frame| frame.bytes())).collect();
-        // The member may close before it has taken everything.
+        // The member may close before it has read everything.
         drop(stream.write_all(&said).await);
         drop(stream.flush().await);
         let end = tokio::time::timeout(DEADLINE, End::first(&mut stream)).await;
@@ -130,7 +130,7 @@ impl Host {
     }
 }
 
-/// Asks, and reads the answer to its end.
+/// Sends a GET request, and reads the whole response.
 async fn get(
     sender: &mut http1::SendRequest<Empty<bytes::Bytes>>,
     path: &str,
@@ -143,11 +143,11 @@ async fn get(
     Ok(status)
 }
 
-/// Reads until the member closes the connection; what came.
+/// Reads until the member closes the connection; returns the data.
 async fn closed(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> Vec<u8> {
     let mut came = Vec::new();
     let read = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut came)).await;
-    // A connection that is cut ends as well as one that is closed.
+    // A reset counts as a close.
     drop(read.expect("the member closes the connection"));
     came
 }
@@ -181,7 +181,7 @@ async fn clients_that_say_nothing_or_half_of_it_are_closed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_header_that_comes_byte_by_byte_is_not_waited_for() {
     let host = Host::start().await;
-    // Strangers and those who are known have each their own time.
+    // Unauthenticated and authenticated connections have different timeouts.
     join_all([None, Some(Subject::admin())].map(|user| {
         let host = &host;
         async move {
@@ -210,12 +210,12 @@ async fn floods_of_headers_are_refused() {
     for header in [many, long] {
         let mut stream = host.connect_anonymously(b"http/1.1").await;
         let request = format!("GET /version HTTP/1.1\r\nhost: a\r\n{header}\r\n");
-        // The member may close before it has taken everything.
+        // The member may close before it has read everything.
         drop(stream.write_all(request.as_bytes()).await);
         let answer = String::from_utf8_lossy(&closed(&mut stream).await).into_owned();
         assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431"), "{answer}");
     }
-    // Continuations without an end, of twice the bytes that a header may have.
+    // Unterminated CONTINUATION frames, totalling twice the header size limit.
     let parts = (0..8).map(|_| Frame::continuation(1, 16 << 10));
     let frames = [Frame::settings(), Frame::unended_headers(1)].into_iter().chain(parts);
     assert_eq!(host.end_after(frames).await, End::Connection { code: ENHANCE_YOUR_CALM });
@@ -227,7 +227,7 @@ async fn floods_of_headers_are_refused() {
 async fn a_stream_too_many_is_refused_and_too_many_taken_back_end_the_connection() {
     let host = Host::start().await;
     let ids = (1..).step_by(2);
-    // No answer can end, so that every stream stays open.
+    // No response can finish, so every stream stays open.
     let requests = ids.clone().take(STREAMS_MAX as usize + 1).map(Frame::get_root);
     let end = host.end_after(once(Frame::shut_windows()).chain(requests)).await;
     assert_eq!(end, End::Stream { id: 2 * STREAMS_MAX + 1, code: REFUSED_STREAM });
@@ -239,7 +239,7 @@ async fn a_stream_too_many_is_refused_and_too_many_taken_back_end_the_connection
 
 #[tokio::test(flavor = "multi_thread")]
 async fn floods_of_frames_keep_nobody_from_being_served() {
-    /// More than the kernel holds of one connection, both ways.
+    /// More than the kernel buffers for one connection in both directions.
     const TAKEN_BYTES_MAX: usize = 64 << 20;
     let host = Host::start().await;
     let resets = |stream: u32| {
@@ -253,7 +253,8 @@ async fn floods_of_frames_keep_nobody_from_being_served() {
         let host = &host;
         async move {
             let mut stream = host.connect_anonymously(b"h2").await;
-            // It never pauses and reads nothing: the member must stop taking what it cannot answer, and cut it off.
+            // The client never pauses or reads: the member must stop reading requests that it cannot answer, and
+            // disconnect it.
             let flood = async {
                 let (mut next, mut numbers, mut taken) =
                     ([PREFACE, &Frame::settings().bytes()].concat(), 0.., 0);
@@ -281,7 +282,7 @@ async fn the_oldest_of_too_many_strangers_are_pushed_out_and_others_come_in() {
     let stream = TokioIo::new(host.connect_anonymously(b"http/1.1").await);
     let (mut oldest, connection) = http1::handshake(stream).await.expect("HTTP/1 works");
     tokio::spawn(connection);
-    // The oldest keeps asking, so that it is never closed for having nothing to do.
+    // The oldest connection keeps sending requests, so that it is never closed as idle.
     let mut silent = Vec::new();
     for number in 0..UNAUTHENTICATED_MAX + 50 {
         if number < UNAUTHENTICATED_MAX && number % 64 == 63 {
@@ -320,7 +321,7 @@ async fn ten_thousand_idle_watches_are_open_at_once_and_each_hears_of_a_change()
         senders.push(sender);
     }
     let grown = resident_mib().saturating_sub(before);
-    // Client and server together; what is measured is printed by the benchmarks.
+    // Client and server memory together; the benchmarks print the measured values.
     assert!(grown < 600, "10,000 watches take {grown} MiB");
     let path = format!("https://{}/api/v1/namespaces/default/configmaps", host.address);
     let object = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"news"}}"#;

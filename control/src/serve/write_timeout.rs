@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// Wraps a stream; writes fail with [`io::ErrorKind::TimedOut`] once none was taken for so long.
+/// Wraps a stream; writes fail with [`io::ErrorKind::TimedOut`] after making no progress for the timeout.
 pub(super) struct WriteTimeout<S> {
     stream: S,
     limit: Duration,
-    /// Set while the peer does not take what it is sent.
+    /// Set while writes are blocked.
     gives_up: Option<Pin<Box<Sleep>>>,
 }
 
@@ -24,7 +24,7 @@ impl<S> WriteTimeout<S> {
         Self { stream, limit, gives_up: None }
     }
 
-    /// Passes on what a write came to, unless it has waited too long.
+    /// Returns the result of a write, or an error if it has been pending for too long.
     fn bounded<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.gives_up = None;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 
-/// A kind whose objects say in `spec.size` how many pods they want.
+/// A custom kind with the desired number of pods in `spec.size`.
 fn squads() -> Value {
     let spec = json!({"type": "object", "properties": {"size": {"type": "integer"}}});
     let scale = json!({"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"});
@@ -27,7 +27,7 @@ fn squads() -> Value {
     })
 }
 
-/// Declares them, and waits until they are served.
+/// Creates the CRD, and waits until it is served.
 pub(super) async fn declare_squads(cluster: &Cluster) -> Arc<Kind> {
     cluster.create::<CustomResourceDefinition>(serde_json::from_value(squads()).unwrap()).await;
     let objects = cluster.objects();

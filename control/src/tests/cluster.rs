@@ -27,13 +27,13 @@ use super::propagating;
 use crate::bootstrap;
 use crate::leader::{self, Singletons};
 
-/// What pods find as the cluster's certificate.
+/// The cluster CA certificate that pods see.
 pub(super) const ROOT_CA: &str = "-----BEGIN CERTIFICATE-----\n";
 /// Generous: the tests share their machine.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Silence after which a node is given up: longer than a busy machine lets a test wait for its turn.
+/// The grace period for unresponsive nodes: longer than any scheduling delay on a busy machine.
 const GRACE: Duration = Duration::from_secs(60);
-/// The same for tests of silence, and for nodes whose process is known to have ended.
+/// The grace period for tests of unresponsive nodes, and for nodes whose process is known to have exited.
 const SHORT_GRACE: Duration = Duration::from_secs(2);
 /// Nodes renew their Leases several times in the shortest grace.
 const RENEWAL: Duration = Duration::from_millis(250);
@@ -49,12 +49,12 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster with so many nodes, named `node-0` and so on.
+    /// Starts a cluster with this many nodes, named `node-0` and so on.
     pub(super) async fn start(nodes: usize) -> Cluster {
         Cluster::start_with(nodes, GRACE).await
     }
 
-    /// The same, where silent nodes are given up soon.
+    /// Like `start`, with the short grace period for unresponsive nodes.
     pub(super) async fn start_impatient(nodes: usize) -> Cluster {
         Cluster::start_with(nodes, SHORT_GRACE).await
     }
@@ -107,7 +107,7 @@ impl Cluster {
         cluster
     }
 
-    /// Ends everything and waits for it.
+    /// Stops everything and waits for it.
     pub(super) async fn stop(mut self) {
         self.shutdown.cancel();
         while let Some(ended) = self.tasks.join_next().await {
@@ -127,12 +127,12 @@ impl Cluster {
             .await;
     }
 
-    /// The node renews its Lease no more, and does nothing for its pods.
+    /// Makes the node stop renewing its Lease and running its pods.
     pub(super) fn silence(&self, node: &str) {
         self.silent.lock().unwrap().insert(node.to_owned());
     }
 
-    /// A member has seen that the node's process ended, which is silent from now on.
+    /// Simulates a member observing that the node's process exited. The node is unresponsive from then on.
     pub(super) async fn disconnect(&self, node: &str) {
         self.silence(node);
         self.change::<Lease>("kube-node-lease", node, |lease| {
@@ -160,7 +160,7 @@ impl Cluster {
         self.objects.list(&self.objects.store().snapshot(), namespace)
     }
 
-    /// Changes an object, again if somebody comes between.
+    /// Modifies an object, retrying on conflict.
     pub(super) async fn change<T: Resource>(&self, namespace: &str, name: &str, change: impl Fn(&mut T)) {
         self.until("the change is written", async || {
             let mut object = self.get::<T>(namespace, name).await.expect("the object exists");
@@ -179,7 +179,7 @@ impl Cluster {
         self.objects.delete::<T>(namespace, name, &propagating(propagation)).await.unwrap();
     }
 
-    /// Tries until there is an answer.
+    /// Retries until `attempt` returns a value.
     pub(super) async fn until<R>(&self, what: &str, mut attempt: impl AsyncFnMut() -> Option<R>) -> R {
         let mut applied =
             self.objects.store().watch(KeyRange::all(), self.objects.store().snapshot().revision()).unwrap();
@@ -188,7 +188,7 @@ impl Cluster {
                 if let Some(answer) = attempt().await {
                     return answer;
                 }
-                // Something may also be due to time alone.
+                // The condition may also become true through time alone.
                 let _ = tokio::time::timeout(Duration::from_millis(100), applied.next()).await;
             }
         };
@@ -197,7 +197,7 @@ impl Cluster {
             .unwrap_or_else(|_| panic!("it never came to this: {what}"))
     }
 
-    /// Waits until nothing is written any more but the nodes' Leases.
+    /// Waits until there are no more writes, except to the nodes' Leases.
     pub(super) async fn comes_to_rest(&self) {
         let leases = registry::kind_of::<Lease>().prefix(None);
         let mut quiet = 0;
@@ -252,7 +252,7 @@ fn with_ready(mut status: NodeStatus) -> NodeStatus {
     status
 }
 
-/// Pretends to be every node.
+/// Simulates all nodes.
 struct Kubelet {
     objects: Objects,
     silent: Arc<Mutex<HashSet<String>>>,
@@ -277,7 +277,7 @@ impl Kubelet {
         }
     }
 
-    /// One step of a pod's life. An outdated step fails, and the change that outdated it brings the next.
+    /// Advances a pod by one step. A stale step fails, and the conflicting change triggers the next.
     async fn run_pod(&self, mut pod: Pod, number: u32) {
         let Some(node) = helpers::node_name(&pod).map(str::to_owned) else { return };
         if self.silent.lock().unwrap().contains(&node) {

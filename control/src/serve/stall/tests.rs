@@ -21,13 +21,13 @@ fn whole() -> ResponseBody {
     Full::new(Bytes::from_static(&MUCH)).map_err(Into::into).boxed_unsync()
 }
 
-/// Says much, and then nothing for ever.
+/// A body that sends a lot of data and then stays open forever.
 fn watch() -> ResponseBody {
     let said = stream::iter([Ok(Frame::data(Bytes::from_static(&MUCH)))]);
     StreamBody::new(said.chain(stream::pending())).boxed_unsync()
 }
 
-/// Asks for `body` over HTTP/2, with so much room for its stream.
+/// Requests `body` over HTTP/2, with this stream window.
 async fn asked(body: fn() -> ResponseBody, window: u32) -> (Arc<Activity>, Incoming) {
     let (near, far) = tokio::io::duplex(4096);
     let activity = Activity::new();
@@ -47,7 +47,7 @@ async fn asked(body: fn() -> ResponseBody, window: u32) -> (Arc<Activity>, Incom
 
 #[tokio::test(start_paused = true)]
 async fn an_answer_whose_stream_has_no_room_is_found() {
-    // With room for one byte HTTP/2 takes all of a chunk, and is done with the body or asks it for more.
+    // With a window of one byte, HTTP/2 takes a whole chunk, then drops the body or polls it for more.
     for (body, window) in [(whole as fn() -> ResponseBody, 0), (whole, 1), (watch, 0), (watch, 1)] {
         let (activity, _unread) = asked(body, window).await;
         let stalled = activity.answers.stalled(Duration::from_millis(20));

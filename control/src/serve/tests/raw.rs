@@ -2,7 +2,7 @@
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// What a client says first.
+/// The client connection preface.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Error codes (section 7).
@@ -21,7 +21,7 @@ const END_HEADERS: u8 = 4;
 /// GET of `/` over https, all from the static table (RFC 7541, appendix A).
 const GET_ROOT: &[u8] = &[0x82, 0x84, 0x87];
 
-/// How the member ends something, with the code of the error.
+/// How the member ends a stream or the connection, with the error code.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum End {
     Stream { id: u32, code: u32 },
@@ -29,7 +29,7 @@ pub(super) enum End {
 }
 
 impl End {
-    /// Reads up to the first frame that ends something.
+    /// Reads up to the first frame that ends a stream or the connection.
     pub(super) async fn first(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<End> {
         loop {
             let [a, b, c, kind] = from.read_u32().await?.to_be_bytes();
@@ -57,7 +57,7 @@ impl Frame {
         Frame { kind: SETTINGS, flags: 0, stream: 0, payload: Vec::new() }
     }
 
-    /// Settings by which no stream has room for a byte of its answer.
+    /// Settings with an initial stream window of zero.
     pub(super) fn shut_windows() -> Frame {
         Frame { payload: vec![0, 4, 0, 0, 0, 0], ..Frame::settings() }
     }
@@ -74,7 +74,7 @@ impl Frame {
         Frame { kind: HEADERS, flags: 0, stream, payload: GET_ROOT.to_vec() }
     }
 
-    /// Fields that are not indexed, of about so many bytes.
+    /// Unindexed header fields of about this many bytes.
     pub(super) fn continuation(stream: u32, bytes: usize) -> Frame {
         let field = [&[0, 1][..], b"x", &[100], &[b'a'; 100]].concat();
         let payload = field.repeat(bytes / field.len());
