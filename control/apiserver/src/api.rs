@@ -84,45 +84,45 @@ use self::socket::Sockets;
 use self::verb::Verb;
 use crate::fairness::{Fairness, FlowControl, Limits};
 
-/// What the API of a member is made of.
+/// Configuration and dependencies of a member's API.
 pub struct Config {
     /// The objects that are served.
     pub objects: Objects,
-    /// Who may do what.
+    /// Authentication and authorization.
     pub access: Access,
-    /// How to ask nodes for logs and for connections into their pods.
+    /// The client for requests to nodes: logs, and connections into pods.
     pub nodes: Arc<dyn NodeApi>,
-    /// Where clients reach the API, as `host:port`.
+    /// The address at which clients reach the API, as `host:port`.
     pub address: String,
-    /// What this build is.
+    /// Version information of this build.
     pub build: Build,
-    /// Metrics of the process's other parts, which `/metrics` shows too.
+    /// Metrics of the process's other components, which `/metrics` also exposes.
     pub metrics: Registry,
-    /// How many requests are worked on at once.
+    /// Limits on concurrent requests.
     pub limits: Limits,
-    /// How long it waits.
+    /// Timeouts and intervals.
     pub times: Timeouts,
     /// When it is cancelled, watches end and `/readyz` fails.
     pub shutdown: CancellationToken,
 }
 
-/// How long the API of a member waits before it goes on.
+/// Timeouts and intervals of a member's API.
 #[derive(Debug, Clone, Copy)]
 pub struct Timeouts {
-    /// From one bookmark of a watch to the next.
+    /// The interval between the bookmarks of a watch.
     pub bookmark: Duration,
-    /// For the whole body of a request.
+    /// The timeout for receiving a whole request body.
     pub body: Duration,
 }
 
 impl Default for Timeouts {
-    /// Bookmarks as often as upstream sends them; a body of 3 MiB takes 30 seconds over the slowest of links.
+    /// The bookmark interval matches upstream; a 3 MiB body takes 30 seconds over a very slow link.
     fn default() -> Timeouts {
         Timeouts { bookmark: Duration::from_secs(60), body: Duration::from_secs(30) }
     }
 }
 
-/// Marks an answer to somebody who has shown who they are, on a connection that does not say it.
+/// A response extension that marks the caller as authenticated, for connections without a client certificate.
 #[derive(Debug, Clone, Copy)]
 pub struct Authenticated;
 
@@ -149,16 +149,14 @@ pub struct Api {
 /// The object that a request names.
 #[derive(Clone, Copy)]
 pub(crate) struct ObjectRef<'a> {
-    /// Its kind.
     pub(crate) kind: &'a Arc<Kind>,
-    /// Its namespace; empty for cluster-scoped kinds.
+    /// Empty for cluster-scoped kinds.
     pub(crate) namespace: &'a str,
-    /// Its name.
     pub(crate) name: &'a str,
 }
 
 impl Api {
-    /// The API over a member's objects.
+    /// Creates the API over a member's objects.
     pub fn new(config: Config) -> Api {
         let Config { objects, access, nodes, address, build, mut metrics, limits, times, shutdown } = config;
         let fairness = Arc::new(Fairness::new(limits));
@@ -187,19 +185,19 @@ impl Api {
         }
     }
 
-    /// The same API, which also forwards the groups of APIServices.
+    /// Enables forwarding of the API groups of APIServices.
     #[must_use]
     pub fn with_aggregator(self, aggregator: Aggregator) -> Api {
         Api { aggregator: Some(aggregator), ..self }
     }
 
-    /// Who makes a request, to ask what it may write.
+    /// The request's caller, for checking write restrictions.
     pub(crate) fn caller<'a>(&'a self, call: &'a Call) -> Caller<'a> {
         Caller { access: &self.access, identity: &call.identity }
     }
 }
 
-/// Answers one request of a caller who is known, or known to be anonymous. Never fails: errors are answers.
+/// Handles one request from an authenticated or anonymous caller. Never fails: errors become responses.
 pub async fn handle<B>(api: Arc<Api>, identity: Arc<Identity>, request: Request<B>) -> Response<ResponseBody>
 where
     B: http_body::Body<Data = Bytes> + Send + Sync + 'static,
@@ -262,7 +260,7 @@ async fn answer(api: &Arc<Api>, mut call: Call) -> Response<ResponseBody> {
     response
 }
 
-/// What a request is about, in words of which there are few.
+/// The request's metric labels, which have low cardinality.
 fn subject(api: &Api, route: &Route, call: &Call) -> Subject {
     let other = Subject { verb: method_word(&call.method), component: "apiserver", ..Subject::default() };
     let Route::Resource(path) = route else { return other };
@@ -286,7 +284,7 @@ fn subject(api: &Api, route: &Route, call: &Call) -> Subject {
     }
 }
 
-/// The method, if it is one that means something here.
+/// The method as a metric label; `other` for unsupported methods.
 fn method_word(method: &Method) -> &'static str {
     match *method {
         Method::GET | Method::HEAD => "GET",
@@ -298,7 +296,7 @@ fn method_word(method: &Method) -> &'static str {
     }
 }
 
-// Former names.
+// Aliases for API compatibility.
 #[doc(hidden)]
 pub use self::Timeouts as Times;
 

@@ -26,22 +26,22 @@ use self::pool::{Pool, Rejected, Seat};
 use self::quota::{Bounds, Quotas};
 pub(crate) use self::quota::{LongRunning, Quota, Reservation};
 
-/// How long a request waits for its turn before it is turned away.
+/// How long a request waits in the queue before it is rejected.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a request that found the queues full waits for its refusal. A client that ignores `Retry-After` would else ask
-/// as fast as it is refused, and refusing it would take the processor from the work that is accepted.
+/// Delay before rejecting a request because the queues are full. Without it, a client that ignores `Retry-After` would
+/// retry in a tight loop and take CPU from accepted requests.
 const REFUSAL_DELAY: Duration = Duration::from_millis(500);
-/// Requests that wait, for each seat there is.
+/// Queue capacity per seat.
 const WAITING_PER_SEAT: usize = 4;
-/// After so many seconds a client that was turned away should come again: upstream's.
+/// The `Retry-After` value for rejected requests, as upstream.
 const RETRY_AFTER_SECONDS: u32 = 1;
 
-/// How many requests are worked on at once, over all levels.
+/// Limits on concurrent requests, across all priority levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Requests that read.
+    /// Maximum concurrent read requests.
     pub reads: usize,
-    /// Requests that write.
+    /// Maximum concurrent write requests.
     pub writes: usize,
 }
 
@@ -51,27 +51,25 @@ impl Default for Limits {
     }
 }
 
-/// What a request does to the load.
+/// Selects the pool of seats that a request uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestClass {
-    /// It reads.
     Read,
-    /// It writes.
     Write,
 }
 
-/// Callers of one kind, who share seats that no other kind can take.
+/// A priority level: a category of callers with seats that no other level can use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Level {
-    /// What the cluster lives by: nodes, members, and the service accounts of `kube-system`.
+    /// Cluster components: nodes, members, and the service accounts of `kube-system`.
     System,
     /// People and programs in `system:masters`.
     Administrators,
     /// All other service accounts.
     Workloads,
-    /// All others who are known.
+    /// All other authenticated users.
     Users,
-    /// Whoever showed no identity.
+    /// Anonymous callers.
     CatchAll,
 }
 
@@ -102,7 +100,7 @@ impl Level {
         }
     }
 
-    /// Hundredths of all seats.
+    /// The level's percentage of all seats.
     fn percent(self) -> usize {
         match self {
             Level::System => 30,
@@ -112,22 +110,21 @@ impl Level {
         }
     }
 
-    /// Whether it may use what is kept back for those who run the cluster.
+    /// Whether the level may use the reserve for cluster administrators and components.
     fn has_reserve(self) -> bool {
         matches!(self, Level::System | Level::Administrators)
     }
 }
 
-/// Room for requests.
+/// The seat pools and quotas of one member.
 pub(crate) struct Fairness {
-    /// By level; reads, then writes.
+    /// Indexed by level, then reads and writes.
     pools: [[Arc<Pool>; 2]; Level::ALL.len()],
     quotas: Quotas,
     queue_timeout: Duration,
 }
 
 impl Fairness {
-    /// Room for so many requests.
     pub(crate) fn new(limits: Limits) -> Fairness {
         let pool = |level: Level, seats: usize| {
             let seats = (seats * level.percent() / 100).max(1);
@@ -140,12 +137,12 @@ impl Fairness {
         }
     }
 
-    /// What is held for a caller.
+    /// The caller's quota.
     pub(crate) fn quota(&self, caller: &Identity) -> Arc<Quota> {
         self.quotas.of(&caller.user, Level::of(caller))
     }
 
-    /// Runs `work` when the caller's turn comes, for as long as it may take.
+    /// Runs `work` once the caller has a seat, subject to the request's timeout.
     pub(crate) async fn run<T>(
         &self,
         quota: &Quota,
@@ -157,14 +154,14 @@ impl Fairness {
         match tokio::time::timeout(allowed, work).await {
             Ok(outcome) => outcome,
             Err(_) => {
-                // A write may land all the same, and must not be repeated blindly.
+                // A write may still be applied, so it must not be retried blindly.
                 let retry_after = u32::from(share != RequestClass::Write);
                 Err(Status::timeout("request did not complete within the allotted timeout", retry_after))
             }
         }
     }
 
-    /// The caller's turn, or its refusal.
+    /// Waits for a seat, or returns the rejection.
     async fn seat(&self, quota: &Quota, share: RequestClass) -> Result<Seat, Status> {
         let pool = self.pool(quota.level(), share);
         if !quota.has_room() {
@@ -187,7 +184,7 @@ impl Fairness {
     }
 }
 
-/// The answer to a request that nobody can work on now.
+/// The 429 response for a request that cannot be served now.
 pub(crate) fn too_many_requests(why: &str) -> Status {
     let message = format!("too many requests, please try again later: {why}");
     Status::too_many_requests(message, RETRY_AFTER_SECONDS)

@@ -1,4 +1,4 @@
-//! Connects requests to the admission chain: tells it who writes, and submits the requests that write no object.
+//! Connects requests to the admission chain: passes it the caller, and submits the requests that write no object.
 
 use isopod_auth::Identity;
 use isopod_spec::status::Status;
@@ -21,7 +21,7 @@ impl Api {
         Ok(on_behalf_of(self.objects.managed_by(&call.field_manager()?), call))
     }
 
-    /// The same for a request without a field manager.
+    /// Like `writer`, for a request without a field manager.
     pub(crate) fn objects_for(&self, call: &Call) -> Objects {
         on_behalf_of(self.objects.clone(), call)
     }
@@ -61,7 +61,7 @@ pub(crate) async fn connect(
     call: &mut Call,
 ) -> Result<(), Status> {
     let ObjectRef { kind, namespace, name } = *on;
-    // Rules and policies know a proxy's target by its name, without the scheme and the port.
+    // Rules and policies identify a proxy's target by its name, without the scheme and the port.
     let name = name.rsplit(':').nth(1).unwrap_or(name);
     let attributes = Attributes {
         kind,

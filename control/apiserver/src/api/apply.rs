@@ -21,10 +21,10 @@ use super::reply::Reply;
 use super::scale::check_replicas;
 use super::{Api, ObjectRef};
 
-/// Times that an object may vanish and appear again under one request.
+/// Maximum attempts if the object is concurrently deleted and recreated during one request.
 const TRIES_MAX: usize = 4;
 
-/// Applies the configuration in the body to what `target` names of an object, which is made when there is none.
+/// Applies the configuration in the body to the `target` part of an object, creating the object if it does not exist.
 pub(crate) async fn apply(
     api: &Api,
     on: &ObjectRef<'_>,
@@ -66,7 +66,7 @@ pub(crate) async fn scale(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Res
     Ok(Reply::json(StatusCode::OK, json).warn(warnings))
 }
 
-/// What a Scale says, in the fields of the workload that it is the scale of.
+/// Converts a Scale to the corresponding fields of its workload.
 fn of_workload(on: &ObjectRef<'_>, scale: &Value) -> Result<Value, Status> {
     let identity = ["name", "namespace", "resourceVersion", "uid"].into_iter();
     let metadata: serde_json::Map<String, Value> =
@@ -77,7 +77,7 @@ fn of_workload(on: &ObjectRef<'_>, scale: &Value) -> Result<Value, Status> {
         check_replicas(on.name, replicas.as_i64().unwrap_or(0))?;
         workload["spec"] = json!({"replicas": replicas});
         if on.kind.defined_by.is_some() {
-            // Its definition says where in the spec they stand.
+            // The CRD defines where in the spec the replica count is.
             let mut empty = on.kind.decode(b"{}")?;
             empty.set_replicas(
                 replicas.as_i64().and_then(|number| number.try_into().ok()).unwrap_or(i32::MAX),
@@ -116,7 +116,7 @@ async fn write(
     Err(Status::server_timeout(&**on.kind, "patch", 1))
 }
 
-/// Who may patch or update may not by that alone create.
+/// Permission to patch or update does not imply permission to create.
 pub(super) async fn may_create(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<(), Status> {
     let attributes = Attributes::Resource(ResourceAttributes {
         verb: "create",
@@ -145,24 +145,23 @@ fn on_conflict(call: &Call) -> OnConflict {
     if call.query.is_set("force") { OnConflict::Take } else { OnConflict::Refuse }
 }
 
-/// A configuration as it was sent.
+/// An apply configuration as it was sent.
 struct Body {
     tree: Value,
     warnings: Vec<String>,
 }
 
-/// Says what of a body its type has not; `None` where there is no type.
+/// Finds the unknown and duplicate fields of a body; returns `None` if there is no schema.
 type FindFields<'a> = dyn Fn(&[u8]) -> Result<Option<Findings>, DecodeError> + Sync + 'a;
 
-/// The kind of body that a path takes.
+/// The kind of body that a path accepts.
 struct Expected<'a> {
     api_version: &'a str,
     kind: &'a str,
-    /// What of a body its type has not.
     findings: &'a FindFields<'a>,
 }
 
-/// Reads a body, YAML or JSON, that must be of the kind that the path means.
+/// Reads a YAML or JSON body, which must be of the kind that the path expects.
 fn read(
     on: &ObjectRef<'_>,
     expected: &Expected<'_>,
@@ -197,8 +196,8 @@ fn read(
     Ok(Body { tree, warnings })
 }
 
-/// Unknown fields, which cannot be owned, are an error whatever the validation; duplicate ones are warnings, or under
-/// `Strict` an error.
+/// Unknown fields cannot be owned, so they are an error at every validation level. Duplicate fields are warnings, or an
+/// error under `Strict`.
 fn report(
     on: &ObjectRef<'_>,
     findings: &Findings,

@@ -15,11 +15,10 @@ use serde::de::DeserializeOwned;
 use super::call::{Call, FieldValidation};
 use super::negotiate::MediaType;
 
-/// An object of a request.
+/// An object decoded from a request body.
 pub(crate) struct Decoded {
-    /// The object.
     pub(crate) object: Box<dyn Object>,
-    /// What the client should be told about it.
+    /// Warnings for the client.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -30,7 +29,7 @@ pub(crate) async fn object(call: &mut Call, kind: &Kind) -> Result<Decoded, Stat
     decode(kind, &json, validation)
 }
 
-/// Decodes an object: its fields are checked against the schema, then it becomes its type.
+/// Checks an object's fields against the schema, then decodes it into its type.
 pub(crate) fn decode(kind: &Kind, json: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
     let Checked { json, mut warnings } =
         check_fields(kind, json, validation).map_err(|status| naming(&kind.kind, &kind.version, status))?;
@@ -40,7 +39,7 @@ pub(crate) fn decode(kind: &Kind, json: &[u8], validation: FieldValidation) -> R
     Ok(Decoded { object, warnings })
 }
 
-/// A strict decoding error of a whole body says what that was to be.
+/// Adds the expected kind and version to a strict decoding error.
 fn naming(kind: &str, version: &str, mut status: Status) -> Status {
     if status.message.starts_with("strict decoding error") {
         let what = format!("{kind} in version {version:?} cannot be handled as a {kind}");
@@ -49,13 +48,13 @@ fn naming(kind: &str, version: &str, mut status: Status) -> Status {
     status
 }
 
-/// Reads a body that is no stored object (`Scale`, `Binding`); `None` when there is none. Its fields are checked as those
-/// of an object, and the warnings left with the call.
+/// Reads a body that is not a stored object (`Scale`, `Binding`); `None` if there is no body. Its fields are checked
+/// like an object's, and warnings are added to `call`.
 pub(crate) async fn other<T: Resource + DeserializeOwned>(call: &mut Call) -> Result<Option<T>, Status> {
     other_as::<T, T>(call).await
 }
 
-/// The same where a body of the kind `T` is wanted as another type.
+/// Like [`other`], but decodes a body of kind `T` into the type `As`.
 pub(crate) async fn other_as<T: Resource, As: DeserializeOwned>(
     call: &mut Call,
 ) -> Result<Option<As>, Status> {
@@ -80,7 +79,7 @@ fn parse<T: DeserializeOwned>(json: &[u8], what: &str) -> Result<Option<T>, Stat
     serde_json::from_slice(json).map(Some).map_err(|error| unrecognized(what, &error))
 }
 
-/// A body that is no `what`.
+/// The error for a body that is not a valid `what`.
 pub(crate) fn unrecognized(what: &str, error: &serde_json::Error) -> Status {
     Status::bad_request(format!("the object provided is unrecognized (must be of type {what}): {error}"))
 }
@@ -100,7 +99,7 @@ async fn json(call: &mut Call, expected: &str) -> Result<Bytes, Status> {
 
 /// A body whose fields were checked.
 pub(crate) struct Checked<'j> {
-    /// The body to decode: as it was, unless it had to be mended.
+    /// The body to decode: unchanged, unless it had to be repaired.
     pub(crate) json: Cow<'j, [u8]>,
     /// Unknown and duplicate fields.
     pub(crate) warnings: Vec<String>,
@@ -124,7 +123,7 @@ pub(crate) fn check_fields<'j>(
     Ok(Checked { json, warnings })
 }
 
-/// As [`check_fields`], for what is no stored object. Gives the warnings.
+/// Like [`check_fields`], for a body that is not a stored object. Returns the warnings.
 pub(crate) fn check_other<T: Resource>(
     json: &[u8],
     validation: FieldValidation,
@@ -135,7 +134,7 @@ pub(crate) fn check_other<T: Resource>(
     report(&findings, validation)
 }
 
-/// Fields of a patch that occur twice, as warnings or under `Strict` as an error.
+/// Reports duplicate fields of a patch as warnings, or as an error under `Strict`.
 pub(crate) fn check_patch(patch: &[u8], validation: FieldValidation) -> Result<Vec<String>, Status> {
     let findings = duplicate_check(patch)
         .map_err(|error| Status::bad_request(format!("error decoding patch: {}", error.detail())))?;

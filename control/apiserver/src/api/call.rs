@@ -22,16 +22,16 @@ use super::reply::ResponseOptions;
 use super::route;
 use crate::fairness::{Quota, Reservation, too_many_requests};
 
-/// Largest request body: upstream's bound.
+/// Maximum request body size, as upstream.
 pub(crate) const BODY_BYTES_MAX: usize = 3 << 20;
 
-/// A body counts as so many times its size while it is decoded, checked and admitted.
+/// A body is charged at this multiple of its size while it is decoded, checked and admitted.
 const DECODED_GROWTH: usize = 4;
 
-/// So long does a refusal wait for the body: its sender may be anybody.
+/// Timeout for draining the body of a rejected request. Short, because the sender may be unauthenticated.
 const DISCARDED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Media types of request bodies, as 415 lists them.
+/// Supported media types of request bodies, as listed in a 415 response.
 pub(crate) const MEDIA_TYPES: [&str; 3] =
     ["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 
@@ -40,32 +40,32 @@ pub(crate) struct Call {
     pub(crate) identity: Arc<Identity>,
     pub(crate) method: Method,
     pub(crate) path: String,
-    /// As it was sent, for those who hand it on.
+    /// The original URI, for proxying.
     pub(crate) uri: Uri,
     pub(crate) query: Query,
     pub(crate) headers: HeaderMap,
-    /// The connection, where the client asks to take it over.
+    /// The pending connection upgrade, if the client requested one.
     pub(crate) upgrade: Option<OnUpgrade>,
-    /// What is held for the caller; `None` until it is known who that is.
+    /// The caller's quota; `None` until the caller is identified.
     pub(crate) quota: Option<Arc<Quota>>,
-    /// What the caller is to be told of its body, with the answer.
+    /// Warnings about the body, sent with the response.
     pub(crate) warnings: Vec<String>,
     /// Warnings and audit annotations from admission.
     pub(crate) notes: Notes,
-    /// The body, counted until the request is answered.
+    /// Charges the body to the caller's quota until the request completes.
     held: Option<Reservation>,
     body: Body,
-    /// Time in which the body must have arrived.
+    /// Timeout for receiving the body.
     body_within: Duration,
 }
 
-/// How far a body has come.
+/// The state of the request body.
 enum Body {
-    /// Nobody has asked for it.
+    /// Not read yet.
     Unread(RequestBody),
-    /// It is here, and counts as held until the request is answered.
+    /// Buffered, and charged to the quota until the request completes.
     Here(Bytes),
-    /// It was handed out.
+    /// Consumed by a handler.
     Taken,
 }
 
@@ -116,10 +116,10 @@ impl Call {
         sent.cloned().unwrap_or_else(|| HeaderValue::try_from(new_uid()).expect("a UUID is a header value"))
     }
 
-    /// How the client wants its answer.
+    /// The client's preferences for encoding the response.
     pub(crate) fn response_options(&self) -> ResponseOptions {
         let agent = self.header(&header::USER_AGENT).unwrap_or_default();
-        // People who look with these want to read.
+        // These user agents are used interactively, so their output is indented.
         let reads = ["curl/", "Wget/", "Mozilla/5.0"].iter().any(|own| agent.starts_with(own));
         let encodings = self.header(&header::ACCEPT_ENCODING).unwrap_or_default();
         let gzip =
@@ -131,19 +131,19 @@ impl Call {
         }
     }
 
-    /// The form in which objects are answered; 406 when there is none that the client takes.
+    /// The negotiated form of objects in the response; 406 if the client accepts no supported form.
     pub(crate) fn form(&self) -> Result<(Form, IncludeObject), Status> {
         let form = negotiate::object_form(self.header(&header::ACCEPT)).map(|form| self.allowed(form));
         Ok((form.ok_or_else(|| Status::not_acceptable(&negotiate::ANSWERS))?, self.included()?))
     }
 
-    /// The form in which events about objects are sent; 406 when there is none that the client takes.
+    /// The negotiated form of watch events; 406 if the client accepts no supported form.
     pub(crate) fn event_form(&self) -> Result<(Form, IncludeObject), Status> {
         let form = negotiate::event_form(self.header(&header::ACCEPT)).map(|form| self.allowed(form));
         Ok((form.ok_or_else(|| Status::not_acceptable(&negotiate::ANSWERS[..1]))?, self.included()?))
     }
 
-    /// A node may ask for the metadata of objects whose content it must not see.
+    /// Reduces metadata to names for nodes, which may request the metadata of objects whose content they must not see.
     fn allowed(&self, form: Form) -> Form {
         match form {
             Form::Partial(meta) if self.identity.node().is_some() => Form::Names(meta),
@@ -157,12 +157,12 @@ impl Call {
         })
     }
 
-    /// `dryRun` of the query: `All`, or nothing.
+    /// The `dryRun` query parameter: `All`, or absent.
     pub(crate) fn commit(&self) -> Result<Commit, Status> {
         self.commit_by(self.query.all("dryRun"))
     }
 
-    /// The same by values that came elsewhere; anything but `All` is Invalid.
+    /// Like `commit`, for `dryRun` values from another source. Anything but `All` is Invalid.
     pub(crate) fn commit_by<'a>(&self, values: impl Iterator<Item = &'a str>) -> Result<Commit, Status> {
         let mut commit = Commit::Write;
         for value in values.filter(|value| !value.is_empty()) {
@@ -184,14 +184,14 @@ impl Call {
         }
     }
 
-    /// An option of the write that has none of its values.
+    /// The error for a write option with an unsupported value.
     fn unsupported(&self, name: &'static str, value: &str, supported: &[&str]) -> Status {
         let mut errors = FieldErrors::new();
         errors.not_supported(&Path::new(name), value, supported);
         Status::invalid(self.options(), "", &errors)
     }
 
-    /// What upstream calls the options of such a write.
+    /// Upstream's kind name for the options of this write.
     fn options(&self) -> GroupKind<'static> {
         let kind = match self.method {
             Method::POST => "CreateOptions",
@@ -202,7 +202,7 @@ impl Call {
         GroupKind { group: "meta.k8s.io", kind }
     }
 
-    /// Who owns the fields that the request writes: the manager it names, else the program that sent it.
+    /// The field manager of the write: the one that the request names, else the client's program name.
     pub(crate) fn field_manager(&self) -> Result<String, Status> {
         let Some(named) = self.query.text("fieldManager") else {
             let agent = self.header(&header::USER_AGENT).unwrap_or_default();
@@ -223,13 +223,13 @@ impl Call {
         }
     }
 
-    /// The body's type by its header; 415 when it is none of ours.
+    /// The body's media type from `Content-Type`; 415 if it is unsupported.
     pub(crate) fn media_type(&self) -> Result<MediaType, Status> {
         negotiate::media_type(self.header(&header::CONTENT_TYPE))
             .ok_or_else(|| Status::unsupported_media_type(&MEDIA_TYPES))
     }
 
-    /// Waits until the body is here, within bounds of size, time, and what may be held for the caller.
+    /// Buffers the body, subject to the size limit, the timeout and the caller's quota.
     pub(crate) async fn fetch_body(&mut self) -> Result<(), Status> {
         if !matches!(self.body, Body::Unread(_)) {
             return Ok(());
@@ -237,7 +237,7 @@ impl Call {
         let Body::Unread(mut body) = std::mem::replace(&mut self.body, Body::Taken) else { return Ok(()) };
         let announced = self.header(&header::CONTENT_LENGTH).and_then(|length| length.parse::<u64>().ok());
         if announced.is_some_and(|length| length > BODY_BYTES_MAX as u64) {
-            // Whoever asks before sending is told before.
+            // A client that sent `Expect` has not sent the body yet, so there is nothing to drain.
             if !self.headers.contains_key(header::EXPECT) {
                 let _ = tokio::time::timeout(self.body_within, discard(&mut body)).await;
             }
@@ -263,9 +263,9 @@ impl Call {
         Ok(())
     }
 
-    /// Hears out a body that nobody asked for, so that its connection can take the next request.
+    /// Drains an unread body, so that the connection can be reused.
     pub(crate) async fn discard_body(&mut self) {
-        // Whoever asks before sending is told before.
+        // A client that sent `Expect` has not sent the body yet, so there is nothing to drain.
         if let Body::Unread(body) = &mut self.body
             && !self.headers.contains_key(header::EXPECT)
         {
@@ -273,7 +273,7 @@ impl Call {
         }
     }
 
-    /// The body as it comes, for those who hand it on. The second call gets nothing.
+    /// The body as a stream, for proxying. A second call returns an empty body.
     pub(crate) fn take_body(&mut self) -> RequestBody {
         let whole = |bytes| Full::new(bytes).map_err(|never| match never {}).boxed();
         match std::mem::replace(&mut self.body, Body::Taken) {
@@ -283,7 +283,7 @@ impl Call {
         }
     }
 
-    /// The whole body. The second call gets nothing.
+    /// The whole body. A second call returns an empty body.
     pub(crate) async fn read_body(&mut self) -> Result<Bytes, Status> {
         self.fetch_body().await?;
         match std::mem::replace(&mut self.body, Body::Taken) {
@@ -298,7 +298,7 @@ impl Call {
 
 const MANAGER: Path<'static> = Path::new("fieldManager");
 
-/// A program's name, as it says it before the first slash.
+/// The program name in a `User-Agent`: the part before the first slash.
 fn of_agent(agent: &str) -> String {
     let mut name = String::new();
     for character in agent.split('/').next().unwrap_or_default().chars().filter(|found| !found.is_control()) {

@@ -26,7 +26,7 @@ pub(crate) async fn list(api: &Api, kind: &Arc<Kind>, call: &Call) -> Result<Rep
     Ok(Reply::json(StatusCode::OK, written))
 }
 
-/// Answers with one check.
+/// Responds with one check.
 pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Reply, Status> {
     let view = view(on.kind, call)?;
     let found = components(api).await.into_iter().find(|component| component.name() == on.name);

@@ -23,12 +23,12 @@ use super::reply::{Content, Reply, TEXT};
 use super::verb::Verb;
 use super::{Api, ObjectRef, admission, log};
 
-/// Connections that are handed through at once; each costs two of them and two buffers.
+/// Maximum concurrent tunnels; each uses two connections and two buffers.
 const TUNNELS_MAX: usize = 1024;
-/// How much of one direction waits in between.
+/// Buffer size per direction.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// Headers by which a client and a node agree on what the connection carries.
+/// Headers with which the client and the node negotiate the stream protocol.
 const TO_NODE: [HeaderName; 7] = [
     header::CONNECTION,
     header::UPGRADE,
@@ -47,7 +47,7 @@ const TO_CLIENT: [HeaderName; 5] = [
 ];
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 
-/// The connections that are handed through now.
+/// The open tunnels.
 pub(crate) struct Tunnels {
     room: Arc<Semaphore>,
     tasks: TaskTracker,
@@ -55,18 +55,18 @@ pub(crate) struct Tunnels {
 }
 
 impl Tunnels {
-    /// None yet; all end with `shutdown`.
+    /// All tunnels close on `shutdown`.
     pub(crate) fn new(shutdown: CancellationToken) -> Tunnels {
         Tunnels { room: Arc::new(Semaphore::new(TUNNELS_MAX)), tasks: TaskTracker::new(), shutdown }
     }
 
-    /// A place for one more; 429 when there is none.
+    /// Acquires a permit for one more tunnel; 429 if none is available.
     pub(super) fn room(&self) -> Result<OwnedSemaphorePermit, Status> {
         let room = Arc::clone(&self.room).try_acquire_owned();
         room.map_err(|_| Status::too_many_requests("too many streaming connections on this member", 1))
     }
 
-    /// Carries bytes both ways until one side ends.
+    /// Copies bytes in both directions until one side closes.
     pub(super) fn join(&self, client: OnUpgrade, node: OnUpgrade, room: OwnedSemaphorePermit) {
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move {
@@ -79,7 +79,7 @@ impl Tunnels {
                     BUFFER_BYTES,
                     BUFFER_BYTES,
                 );
-                // A side that breaks off has ended too.
+                // An I/O error on either side counts as a close.
                 copied.await.ok();
                 Ok::<_, hyper::Error>(())
             };
@@ -91,10 +91,10 @@ impl Tunnels {
     }
 }
 
-/// Parameters of `exec` and `attach` that go on to the node.
+/// Query parameters of `exec` and `attach` that are forwarded to the node.
 const PARAMETERS: [&str; 5] = ["command", "stdin", "stdout", "stderr", "tty"];
 
-/// Hands the connection through, to what `subresource` is about.
+/// Relays the connection to the target of `subresource`.
 pub(crate) async fn connect(
     api: &Api,
     on: &ObjectRef<'_>,
@@ -139,14 +139,14 @@ async fn handed_through(
     Ok(reply)
 }
 
-/// All values of these headers: clients of SPDY name each protocol that they know in a header of its own.
+/// All values of these headers: SPDY clients send each supported protocol in a separate header.
 fn only(headers: &HeaderMap, names: &[HeaderName]) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
     names
         .iter()
         .flat_map(move |name| headers.get_all(name).iter().map(move |value| (name.clone(), value.clone())))
 }
 
-/// WebSockets begin with a GET, which must not be enough: whoever may only read may not talk to pods.
+/// Requires the `create` permission: WebSockets start with a GET, but read access must not allow connecting to pods.
 async fn may_create(
     api: &Api,
     on: &ObjectRef<'_>,
@@ -177,7 +177,7 @@ async fn may_create(
     }
 }
 
-/// The pod's node, and what it is asked for: connections to the pod's address, for as long as it has that.
+/// The pod's node and the request path for port forwarding, valid as long as the pod has its address.
 fn to_ports<'a>(pod: &'a Pod, on: &ObjectRef<'_>, query: &Query) -> Result<(&'a str, String), Status> {
     let node = node_name(pod);
     let status = pod.status.as_ref();
@@ -194,7 +194,7 @@ fn to_ports<'a>(pod: &'a Pod, on: &ObjectRef<'_>, query: &Query) -> Result<(&'a 
     Ok((node, format!("/portForward/{}/{}/{uid}/{address}{ports}", on.namespace, on.name)))
 }
 
-/// The pod's node, and what it is asked for: the streams of a container.
+/// The pod's node and the request path for a container's streams.
 fn to_container<'a>(
     pod: &'a Pod,
     on: &ObjectRef<'_>,
@@ -217,7 +217,7 @@ fn node_name(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
 }
 
-/// These parameters as a query, each as often as it was given, in their order.
+/// Builds a query from these parameters, preserving repeats and order.
 pub(super) fn passed_on(query: &Query, names: &[&str]) -> String {
     let pairs = names.iter().flat_map(|name| query.all(name).map(move |value| (name, value)));
     let mut text = String::new();

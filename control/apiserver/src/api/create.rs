@@ -28,13 +28,13 @@ pub(crate) async fn create(
     Ok(written_reply(api, &view, &written)?.warn(decoded.warnings))
 }
 
-/// The form in which this caller gets objects of `kind`.
+/// The view in which objects of `kind` are rendered for this caller.
 pub(crate) fn view(kind: &Arc<Kind>, call: &Call) -> Result<View, Status> {
     let (form, include) = call.form()?;
     Ok(View::new(Arc::clone(kind), form, include))
 }
 
-/// The answer to a write: the object as it is now.
+/// The response to a write: the resulting object.
 pub(crate) fn written_reply(api: &Api, view: &View, written: &Written) -> Result<Reply, Status> {
     let code = if written.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut warnings = no_effect::warnings(api.objects.store(), written.object.as_ref());

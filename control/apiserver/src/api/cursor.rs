@@ -16,14 +16,14 @@ use isopod_storage::objects::{Objects, decode_row};
 
 use super::selection::Selection;
 
-/// Objects looked at before other tasks get a turn: some milliseconds at worst.
+/// Objects scanned before yielding to other tasks: a few milliseconds at worst.
 const SCAN_MAX: usize = 2000;
 
-/// Objects in one call to a conversion webhook, and their size, which the last one may exceed.
+/// Maximum number and total size of objects per conversion webhook call. The last object may exceed the size.
 const CONVERTED_MAX: usize = 250;
 const CONVERTED_BYTES_MAX: usize = 2 << 20;
 
-/// The selected objects of a range of keys that are still to come.
+/// Iterates over the remaining selected objects of a key range.
 pub(crate) struct Cursor {
     kind: Arc<Kind>,
     snapshot: Snapshot,
@@ -35,29 +35,29 @@ pub(crate) struct Cursor {
     converted: HashMap<Bytes, Entry>,
 }
 
-/// Why a walk came back.
+/// Why [`Cursor::walk`] returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WalkEnd {
-    /// Nothing is left.
+    /// The range is exhausted.
     ToTheEnd,
-    /// The visitor stopped before this key, which comes again.
+    /// The visitor stopped at this key, which the next walk visits again.
     Stopped(Bytes),
     /// The walk continues after [`Cursor::resume`].
     Paused,
 }
 
 impl Cursor {
-    /// All selected objects of `range`.
+    /// A cursor over the selected objects of `range`.
     pub(crate) fn new(kind: Arc<Kind>, snapshot: Snapshot, range: KeyRange, selection: Selection) -> Cursor {
         Cursor { kind, snapshot, range, selection, converter: None, converted: HashMap::new() }
     }
 
-    /// The same, but it calls the kind's conversion webhook if there is one.
+    /// Makes the cursor call the kind's conversion webhook, if there is one.
     pub(crate) fn converting(self, objects: &Objects) -> Cursor {
         Cursor { converter: objects.converts(&self.kind).then(|| objects.clone()), ..self }
     }
 
-    /// Lets other tasks run, and converts the next batch if the last one is used up.
+    /// Yields to other tasks, and converts the next batch if the last one is exhausted.
     pub(crate) async fn resume(&mut self) -> Result<(), Status> {
         tokio::task::yield_now().await;
         let Some(objects) = &self.converter else { return Ok(()) };
@@ -77,7 +77,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Visits selected objects until `visit` breaks: then the object at hand was not taken.
+    /// Visits selected objects until `visit` breaks, which leaves the current object unconsumed.
     pub(crate) fn walk(
         &mut self,
         mut visit: impl FnMut(&Entry) -> Result<ControlFlow<()>, Status>,
@@ -105,7 +105,7 @@ impl Cursor {
     }
 }
 
-/// The entries of `range` among which the selected ones are.
+/// The candidate entries of `range`: a superset of the selected ones.
 fn entries<'a>(
     snapshot: &'a Snapshot,
     selection: &Selection,

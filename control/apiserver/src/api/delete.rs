@@ -23,7 +23,7 @@ use super::selection::Selection;
 use super::view::{ListHead, View};
 use super::{Api, ObjectRef, body, list, options};
 
-/// Deletions of one `deletecollection` that are under way at once: enough to fill the store's batches.
+/// Concurrent deletions per `deletecollection`: enough to fill the store's batches.
 const DELETES_AT_ONCE: usize = 64;
 
 /// Deletes one object, or starts its deletion.
@@ -31,7 +31,7 @@ pub(crate) async fn delete(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Re
     let view = view(on.kind, call)?;
     let mut given = given(call).await?;
     add_preconditions(&mut given, &call.query);
-    // Only who asks in the old way is told by the code that the object is still there, as by upstream.
+    // As upstream, 202 for a pending deletion is returned only with the deprecated `orphanDependents: false`.
     let while_held =
         if given.orphan_dependents == Some(false) { StatusCode::ACCEPTED } else { StatusCode::OK };
     let (mut options, commit) = delete_options(on.kind, given, call)?;
@@ -49,7 +49,8 @@ pub(crate) async fn delete(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Re
     Ok(Reply::json(code, view.single(&deleted.value, Some(deleted.revision))?))
 }
 
-/// The uid of the object that the caller may delete. A pod's node never changes once it has one, but its name may pass to another.
+/// Checks that the caller may delete the object, and returns its UID. A pod's node never changes once set, but its name
+/// may be reused.
 async fn may_delete(api: &Api, on: &ObjectRef<'_>, caller: Caller<'_>) -> Result<Option<String>, Status> {
     let snapshot = api.objects.linearizable().await?;
     let entry = snapshot.get(&on.kind.key(on.namespace, on.name));
@@ -58,8 +59,8 @@ async fn may_delete(api: &Api, on: &ObjectRef<'_>, caller: Caller<'_>) -> Result
     Ok(object.meta().uid.clone())
 }
 
-/// Deletes the selected objects of a namespace, or of a kind that has none, or a page of these if that is asked, and
-/// answers with the list of what it deleted.
+/// Deletes the selected objects of a namespace or of a cluster-scoped kind, or one page of them if requested. Responds
+/// with the list of deleted objects.
 pub(crate) async fn delete_collection(
     api: &Api,
     kind: &Arc<Kind>,
@@ -89,7 +90,7 @@ pub(crate) async fn delete_collection(
     Ok(Reply::json(StatusCode::OK, list_of(api, &view, head, &gone)?))
 }
 
-/// Namespace and name of what is selected.
+/// The namespaces and names of the selected objects.
 async fn names(mut cursor: Cursor) -> Result<Vec<(String, String)>, Status> {
     let mut names = Vec::new();
     loop {
@@ -125,7 +126,7 @@ async fn given(call: &mut Call) -> Result<meta::DeleteOptions, Status> {
     body::options(call, "DeleteOptions").await?.map_or_else(|| from_query(&call.query), Ok)
 }
 
-/// What they mean for objects of `kind`.
+/// Resolves the given options for objects of `kind`.
 fn delete_options(
     kind: &Kind,
     given: meta::DeleteOptions,
@@ -137,7 +138,7 @@ fn delete_options(
     Ok((options, commit))
 }
 
-/// What options mean; a dry run may be asked for in them or in the query.
+/// Resolves delete options; a dry run may be requested in the options or in the query.
 pub(crate) fn resolve(
     mut given: meta::DeleteOptions,
     call: &Call,
@@ -164,7 +165,8 @@ fn from_query(query: &Query) -> Result<meta::DeleteOptions, Status> {
     })
 }
 
-/// Those of the query, where the options have none. For one object only: of a collection, `resourceVersion` says what is listed.
+/// Takes preconditions from the query if the options have none. For single objects only: on a collection,
+/// `resourceVersion` selects the state to list.
 fn add_preconditions(given: &mut meta::DeleteOptions, query: &Query) {
     let own = given.preconditions.get_or_insert_default();
     for (field, name) in [(&mut own.uid, "uid"), (&mut own.resource_version, "resourceVersion")] {

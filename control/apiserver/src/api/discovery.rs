@@ -16,13 +16,13 @@ use super::call::Call;
 use super::negotiate::{self, DiscoveryForm};
 use super::reply::{Content, Reply};
 
-/// The Kubernetes minor version whose API this is. Clients compare it with their own, charts with what they need.
+/// The Kubernetes minor version of this API. Clients compare it with their own, charts with their requirements.
 const MINOR: u32 = 36;
 
-/// Paths that `/` lists besides those of the group versions and of health.
+/// Paths that `/` lists in addition to the group versions and health checks.
 const PATHS: [&str; 6] = ["/api", "/apis", "/metrics", "/openapi/v2", "/openapi/v3", "/version"];
 
-/// What this build is, for `/version`.
+/// Version information of this build, for `/version`.
 #[derive(Debug, Clone)]
 pub struct Build {
     /// Isopod's version, such as `0.1.0`.
@@ -31,7 +31,7 @@ pub struct Build {
     pub commit: String,
 }
 
-/// What is known of the build, by the names of the metric `kubernetes_build_info`.
+/// Build information, keyed by the label names of the metric `kubernetes_build_info`.
 pub(crate) fn build_facts(build: &Build) -> [(&'static str, String); 9] {
     [
         ("major", "1".to_owned()),
@@ -46,7 +46,7 @@ pub(crate) fn build_facts(build: &Build) -> [(&'static str, String); 9] {
     ]
 }
 
-/// Answers `/version`.
+/// Serves `/version`.
 pub(crate) fn version(build: &Build) -> Reply {
     let mut body = json!({
         "emulationMajor": "1",
@@ -60,14 +60,14 @@ pub(crate) fn version(build: &Build) -> Reply {
     Reply::json(StatusCode::OK, body.to_string())
 }
 
-/// `git_version` as `gitVersion`.
+/// Converts `git_version` to `gitVersion`.
 fn in_camel_case(name: &str) -> String {
     let mut words = name.split('_');
     let first = words.next().unwrap_or_default().to_owned();
     words.fold(first, |all, word| all + &word[..1].to_ascii_uppercase() + &word[1..])
 }
 
-/// The machine's architecture in Go's words.
+/// The machine's architecture, as Go names it.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -76,7 +76,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// Answers `/`.
+/// Serves `/`.
 pub(crate) fn root(kinds: &Kinds) -> Reply {
     let mut paths: Vec<String> =
         PATHS.iter().map(|path| (*path).to_owned()).chain(super::health::paths()).collect();
@@ -90,7 +90,7 @@ pub(crate) fn root(kinds: &Kinds) -> Reply {
     Reply::json(StatusCode::OK, json!({ "paths": paths }).to_string())
 }
 
-/// Answers `/api` (the core group) and `/apis` (every other).
+/// Serves `/api` (the core group) and `/apis` (all others).
 pub(crate) fn groups(kinds: &Kinds, core: Groups<'_>, call: &Call) -> Result<Reply, Status> {
     let form = negotiate::discovery_form(call.header(&header::ACCEPT));
     let form = form.ok_or_else(|| Status::not_acceptable(&negotiate::ANSWERS))?;
@@ -112,15 +112,15 @@ pub(crate) fn groups(kinds: &Kinds, core: Groups<'_>, call: &Call) -> Result<Rep
     Ok(reply.with(header::VARY, HeaderValue::from_static("Accept")))
 }
 
-/// Which groups a list is about.
+/// Which groups to list.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Groups<'a> {
     /// The core group, under `/api`.
     Core {
-        /// Where the API listens.
+        /// The API's address.
         address: &'a str,
     },
-    /// All others, under `/apis`, including these of extension servers.
+    /// All others, under `/apis`, including those of extension servers.
     Named(&'a [Arc<Discovered>]),
 }
 
@@ -138,7 +138,7 @@ fn all_groups<'a>(kinds: &'a Kinds, remote: &'a [Arc<Discovered>]) -> Vec<(&'a s
     groups
 }
 
-/// Answers `/apis/<group>`.
+/// Serves `/apis/<group>`.
 pub(crate) fn group(kinds: &Kinds, remote: &[Arc<Discovered>], name: &str) -> Result<Reply, Status> {
     let groups = all_groups(kinds, remote);
     let (group, versions) = groups
@@ -157,7 +157,7 @@ fn group_entry(group: &str, versions: &[&str]) -> Value {
     json!({"name": group, "preferredVersion": versions[0], "versions": versions})
 }
 
-/// Answers `/api/v1` and `/apis/<group>/<version>`.
+/// Serves `/api/v1` and `/apis/<group>/<version>`.
 pub(crate) fn resources(kinds: &Kinds, group: &str, version: &str) -> Result<Reply, Status> {
     let kinds = kinds.of_version(group, version);
     let first = kinds.first().ok_or_else(Status::no_such_resource)?;
@@ -200,7 +200,7 @@ fn name_sets(kind: &Kind, entry: &mut Value) {
     }
 }
 
-/// Everything about a set of groups in one document, with a tag by which clients keep their copy.
+/// The aggregated discovery document of a set of groups, with an ETag for client caching.
 fn aggregated(kinds: &Kinds, which: &Groups<'_>, call: &Call) -> Reply {
     const TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let is_core = matches!(which, Groups::Core { .. });
@@ -236,12 +236,12 @@ fn aggregated(kinds: &Kinds, which: &Groups<'_>, call: &Call) -> Reply {
     tagged(Reply::of(StatusCode::OK, HeaderValue::from_static(TYPE), Content::Whole(body)))
 }
 
-/// Whether an `If-None-Match` header names the tag.
+/// Whether an `If-None-Match` header matches the ETag.
 pub(crate) fn is_known(header: &str, tag: &str) -> bool {
     header.split(',').map(|own| own.trim().trim_start_matches("W/")).any(|own| own == tag || own == "*")
 }
 
-/// A short name for content, in hexadecimal digits.
+/// A short content hash, in hexadecimal.
 pub(crate) fn hash(content: &[u8]) -> String {
     Sha256::digest(content).iter().map(|byte| format!("{byte:02X}")).collect()
 }

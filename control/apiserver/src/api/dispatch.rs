@@ -23,7 +23,7 @@ use super::{
 };
 use crate::fairness::{LongRunning, Quota, RequestClass, too_many_requests};
 
-/// Answers a request.
+/// Handles a request.
 pub(crate) async fn dispatch(api: &Arc<Api>, route: &Route, call: &mut Call) -> Result<Reply, Status> {
     socket::take_token(&mut call.headers)?;
     call.identity = api.access.identify(&call.identity, &call.headers).await?;
@@ -58,18 +58,18 @@ pub(crate) async fn dispatch(api: &Arc<Api>, route: &Route, call: &mut Call) -> 
     api.fairness.run(&quota, RequestClass::Read, allowed, reply).await
 }
 
-/// A request for objects, when its caller's turn comes.
+/// Handles a resource request once the fairness queues admit it.
 async fn in_turn(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -> Result<Reply, Status> {
     let quota = api.fairness.quota(&call.identity);
     call.quota = Some(Arc::clone(&quota));
     if path.subresource.as_deref() == Some("proxy") {
-        // How long it takes is up to a pod, and so it takes nobody's seat; the body is for the pod alone.
+        // The pod determines the duration, so the request holds no seat. The body is streamed to the pod.
         let long_running = begin_long_running(&quota)?;
         return Ok(resource(api, path, verb, call).await?.during(long_running));
     }
     let share = verb.share();
     if share == RequestClass::Write {
-        // Before its turn: a client that sends slowly keeps nobody else waiting.
+        // Read the body before taking a seat, so that a slow client delays nobody else.
         call.fetch_body().await?;
     }
     if path.group == "admissionregistration.k8s.io" && verb == Verb::Delete && call.identity.is_in(MASTERS) {
@@ -93,7 +93,7 @@ fn begin_long_running(quota: &Arc<Quota>) -> Result<LongRunning, Status> {
     quota.long_running().ok_or_else(|| too_many_requests("too many open watches and log streams"))
 }
 
-/// What is served: never less than whoever asks has seen elsewhere.
+/// Serves discovery and OpenAPI from a state at least as new as any that the client has seen on another member.
 async fn described(api: &Api, route: &Route, call: &Call) -> Result<Reply, Status> {
     let kinds = api.objects.kinds_now().await;
     let remote = match route {
@@ -113,8 +113,8 @@ async fn described(api: &Api, route: &Route, call: &Call) -> Result<Reply, Statu
     }
 }
 
-/// The kind that a path names. One that is not known may have been declared a moment ago, at another member; and a write by
-/// yesterday's schema would prune the fields that are new.
+/// The kind that a path names. An unknown kind may have just been defined on another member, and a write with a stale
+/// schema would prune new fields, so both cases refresh the kinds.
 async fn kind(api: &Api, path: &ResourcePath, verb: Verb) -> Result<Arc<Kind>, Status> {
     let find = |kinds: &Kinds| kinds.by_plural(&path.group, &path.version, &path.resource).cloned();
     let kinds = match find(&api.objects.kinds()) {
@@ -139,8 +139,8 @@ async fn allow_resource(api: &Api, call: &Call, path: &ResourcePath, verb: Verb)
     let lists = matches!(verb, Verb::List | Verb::Watch);
     let selected = |field| call.query.selected(field).filter(|_| lists).unwrap_or_default();
     let name = path.name.as_deref().unwrap_or_else(|| selected("metadata.name"));
-    // A namespace is in itself, so that rights in a namespace may cover it. Told by the path: no kind is looked up for
-    // a caller who is not yet allowed.
+    // A Namespace counts as inside itself, so that namespaced permissions can cover it. This is derived from the path:
+    // no kind is looked up before the caller is authorized.
     let own = if path.resource == "namespaces" && path.group.is_empty() { name } else { "" };
     let attributes = Attributes::Resource(ResourceAttributes {
         verb: verb.as_str(),
@@ -182,7 +182,7 @@ async fn resource(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -
             let on = ObjectRef { kind, namespace: namespace.unwrap_or_default(), name };
             match &path.subresource {
                 None => object(api, &on, verb, call).await?,
-                // Only what is handed on has paths below it.
+                // Only `proxy` accepts further path segments.
                 Some(subresource) if path.rest.is_empty() || subresource == "proxy" => {
                     subresource::answer(api, &on, subresource, verb, call).await?
                 }
@@ -203,7 +203,7 @@ async fn collection(
     if !kind.verbs.contains(&verb.as_str()) {
         return Err(Status::method_not_allowed(&**kind, verb.as_str()));
     }
-    // Only reads reach across namespaces: a script whose namespace is empty must not clear the cluster.
+    // Only reads span namespaces: a script with an empty namespace must not wipe the cluster.
     let is_placed = kind.namespaced() == namespace.is_some();
     match verb {
         Verb::List if kind.origin == Origin::Measured => {

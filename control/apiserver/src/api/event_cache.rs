@@ -15,23 +15,23 @@ use isopod_storage::objects::decode_row;
 
 use super::negotiate::Form;
 
-/// Stored bytes of the objects that are remembered, which take several times as much; a small one counts as more, so there are
-/// 512 at most.
+/// Capacity of the object cache in stored bytes; decoded objects take several times as much. Small objects are charged
+/// a minimum size, so there are at most 512.
 const OBJECTS_BYTES_MAX: usize = 4 << 20;
 const OBJECT_BYTES_MIN: usize = 8 << 10;
-/// Bytes of the frames that are remembered, of which a short one counts as more: so there are 128 at most.
+/// Capacity of the frame cache in bytes. Small frames are charged a minimum size, so there are at most 128.
 const FRAMES_BYTES_MAX: usize = 8 << 20;
 const FRAME_BYTES_MIN: usize = 64 << 10;
 
-/// A key of the store at a revision, which is one immutable value, and the kind that it is read as.
+/// A store key and revision, which identify an immutable value, and the kind that it is read as.
 type Id = (Bytes, Revision, u64);
 
-/// A frame: of which object, in what form, as which event, and of which revision.
+/// Identifies a frame: object, form, event type and revision.
 pub(crate) type FrameId = (Id, Form, &'static str, Revision);
 
-/// The latest objects and frames.
+/// The most recent objects and frames.
 pub(crate) struct EventCache {
-    /// Each with the length of what is stored of it.
+    /// Each with its stored size.
     objects: Memory<Id, (Arc<dyn Object>, usize)>,
     frames: Memory<FrameId, Bytes>,
 }
@@ -45,13 +45,13 @@ impl Default for EventCache {
     }
 }
 
-/// Names what `entry` holds under `key`, read as `kind`.
+/// The cache key of `entry` at `key`, read as `kind`.
 pub(crate) fn id(kind: &Kind, key: &Bytes, entry: &Entry) -> Id {
     (key.clone(), entry.modified, kind.serial())
 }
 
 impl EventCache {
-    /// The object that `entry` holds under `key`, as far as rows and field selectors need it.
+    /// The object in `entry` at `key`, decoded as far as Table rows and field selectors need.
     pub(crate) fn object(&self, kind: &Kind, key: &Bytes, entry: &Entry) -> Result<Arc<dyn Object>, Status> {
         let id = id(kind, key, entry);
         if let Some((object, _)) = self.objects.get(&id) {
@@ -62,7 +62,7 @@ impl EventCache {
         Ok(object)
     }
 
-    /// The frame of this name, or what `make` makes of it.
+    /// The cached frame, or else the result of `make`.
     pub(crate) fn frame(
         &self,
         id: FrameId,
@@ -77,9 +77,9 @@ impl EventCache {
     }
 }
 
-/// The latest values of one kind, forgotten in the order in which they came.
+/// A weighted cache with FIFO eviction.
 struct Memory<K, V> {
-    /// What all values may weigh together.
+    /// Maximum total weight.
     max: usize,
     weigh: fn(&V) -> usize,
     latest: Mutex<Latest<K, V>>,
@@ -120,7 +120,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Memory<K, V> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Latest<K, V>> {
-        // Nothing that is done under the lock panics.
+        // No code panics while holding the lock.
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

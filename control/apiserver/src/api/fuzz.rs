@@ -6,7 +6,7 @@ use super::page::Token;
 use super::query::Query;
 use super::{negotiate, options, route, timeout};
 
-/// Routes a path. Every path has a route, if only to status 404.
+/// Routes a path. Every path has a route, possibly one that returns 404.
 pub fn path(text: &str) -> bool {
     black_box(route::parse(text));
     true

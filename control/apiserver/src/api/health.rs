@@ -14,24 +14,24 @@ use super::Api;
 use super::query::Query;
 use super::reply::Reply;
 
-/// A member that takes longer to have all that is committed is behind.
+/// A member that takes longer than this to apply all committed entries is lagging.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
-/// Which of the health endpoints.
+/// A health endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// The old name of liveness.
+    /// The deprecated name of the liveness probe.
     Healthz,
-    /// Should the process be restarted?
+    /// Liveness: whether the process needs a restart.
     Livez,
-    /// Should it get traffic?
+    /// Readiness: whether it should receive traffic.
     Readyz,
 }
 
 impl Probe {
     pub(crate) const ALL: [Probe; 3] = [Probe::Healthz, Probe::Livez, Probe::Readyz];
 
-    /// The path without its slash, as the answers print it.
+    /// The path without its slash, as printed in responses.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Probe::Healthz => "healthz",
@@ -41,31 +41,32 @@ impl Probe {
     }
 }
 
-/// One thing that may be wrong.
+/// A single health check.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Check {
     Ping,
-    /// The member knows a leader.
+    /// The member has a leader.
     Quorum,
-    /// It has applied what the cluster has committed.
+    /// The member has applied all committed entries.
     Applied,
-    /// Its disk takes writes.
+    /// The disk accepts writes.
     Storage,
-    /// What it decides about access by has reached its state.
+    /// The authorization index has caught up with the member's state.
     Informers,
     Bootstrap,
     Shutdown,
 }
 
-/// Whether the member keeps up with the leader. Strangers may ask, and so one question at a time goes to the store:
-/// who comes meanwhile hears the last answer.
+/// Checks whether the member keeps up with the leader. Anonymous callers can trigger it, so only one request at a time
+/// reaches the store; concurrent callers get the last result.
 pub(crate) struct LagCheck {
     asking: Semaphore,
     last: AtomicBool,
 }
 
 impl Check {
-    /// Those of `/readyz` fail while requests should go elsewhere, the others when only a restart can help.
+    /// The checks of a probe. Those of `/readyz` fail while requests should go elsewhere, the others only when a
+    /// restart is needed.
     pub(crate) fn of(probe: Probe) -> &'static [Check] {
         use Check::{Applied, Bootstrap, Informers, Ping, Quorum, Shutdown, Storage};
         match probe {
@@ -74,7 +75,6 @@ impl Check {
         }
     }
 
-    /// What it is called.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Check::Ping => "ping",
@@ -87,7 +87,7 @@ impl Check {
         }
     }
 
-    /// Whether there is nothing wrong. Waits a second at most.
+    /// Runs the check. Waits at most one second.
     pub(crate) async fn is_healthy(self, api: &Api) -> bool {
         let store = api.objects.store();
         let has_leader = || store.leadership().borrow().leader.is_some();
@@ -125,13 +125,13 @@ pub(crate) fn paths() -> impl Iterator<Item = String> {
     })
 }
 
-/// A new cluster takes no work before it has a namespace to put it in.
+/// A new cluster is not ready until the `default` namespace exists.
 fn has_default_namespace(api: &Api) -> bool {
     let key = registry::kind_of::<Namespace>().key("", "default");
     api.objects.store().snapshot().get(&key).is_some()
 }
 
-/// How a check came out.
+/// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Result {
     Healthy,
@@ -139,11 +139,11 @@ enum Result {
     Failed,
 }
 
-/// The checks of one probe, as the answer lists them.
+/// The results of one probe's checks, as listed in the response.
 struct Report<'a> {
     probe: Probe,
     results: Vec<(&'a str, Result)>,
-    /// What was to be left out, and is no check of the probe.
+    /// Excluded names that match no check of the probe.
     unknown: Vec<&'a str>,
 }
 
@@ -159,7 +159,7 @@ impl fmt::Display for Report<'_> {
             match result {
                 Result::Healthy => writeln!(f, "[+]{name} ok")?,
                 Result::Excluded => writeln!(f, "[+]{name} excluded: ok")?,
-                // Strangers may ask, so they learn no reason.
+                // Anonymous callers can read this, so the reason is withheld.
                 Result::Failed => writeln!(f, "[-]{name} failed: reason withheld")?,
             }
         }
@@ -173,7 +173,7 @@ impl fmt::Display for Report<'_> {
     }
 }
 
-/// Answers a probe, or one check of it.
+/// Serves a probe, or one of its checks.
 pub(crate) async fn answer(api: &Api, probe: Probe, only: Option<&str>, query: &Query) -> Reply {
     let checks = Check::of(probe);
     let excluded: Vec<&str> = query.all("exclude").collect();

@@ -21,10 +21,10 @@ use super::reply::{Content, JSON, Reply};
 use super::selection::Selection;
 use super::view::{ListHead, View};
 
-/// A list is sent in chunks of about this size: large enough to cost little, small enough to be bounded.
+/// Approximate chunk size of a list response: large enough for low overhead, small enough to bound memory.
 const CHUNK_BYTES: usize = 128 << 10;
 
-/// Chunks that are made at once, ahead of the client: what a slow one costs at most, besides its snapshot.
+/// Chunks rendered concurrently, ahead of the client. Bounds the memory of a slow client, apart from its snapshot.
 const CHUNKS_AT_ONCE: usize = 4;
 
 /// Lists the objects of a namespace, or of all of them.
@@ -41,7 +41,7 @@ pub(crate) async fn list(
     answer(View::new(Arc::clone(kind), form, include), cursor, &head).await
 }
 
-/// The head of the page that `options` ask for, and its objects.
+/// The list metadata and objects of the page that `options` request.
 pub(crate) async fn page(
     api: &Api,
     kind: &Arc<Kind>,
@@ -106,7 +106,7 @@ async fn end_of_page(mut ahead: Cursor, limit: usize) -> Result<Option<Bytes>, S
     }
 }
 
-/// Writes the list: at once if it is small, else chunk by chunk as the client takes it.
+/// Writes the list: in one piece if it is small, else in chunks as the client reads.
 async fn answer(view: View, cursor: Cursor, head: &ListHead) -> Result<Reply, Status> {
     let mut gathering = ListBuilder { cursor, is_first: true, ended: false };
     let mut first = Vec::with_capacity(CHUNK_BYTES + 4096);
@@ -122,7 +122,7 @@ async fn answer(view: View, cursor: Cursor, head: &ListHead) -> Result<Reply, St
         if gathering.ended {
             return None;
         }
-        // The head is sent: all that an error can still do is to cut the answer short.
+        // The response headers are already sent, so an error can only truncate the body.
         let batch = gathering.next().await.inspect_err(|_| gathering.ended = true);
         Some((batch, gathering))
     });
@@ -131,7 +131,7 @@ async fn answer(view: View, cursor: Cursor, head: &ListHead) -> Result<Reply, St
     Ok(Reply::of(StatusCode::OK, JSON, Content::Chunks(stream::iter([first]).chain(rest).boxed())))
 }
 
-/// Makes a chunk of a batch, on another thread than the one that encrypts and sends those before it.
+/// Renders a batch as a chunk, on a different thread from the one that encrypts and sends earlier chunks.
 async fn chunk(view: Arc<View>, batch: Result<Batch, Status>, now: Timestamp) -> Result<Bytes, BoxError> {
     let batch = batch?;
     let written = tokio::task::spawn_blocking(move || {

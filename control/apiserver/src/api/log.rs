@@ -19,14 +19,14 @@ use super::query::Query;
 use super::reply::{Content, Reply, TEXT};
 use super::{Api, ObjectRef};
 
-/// Most bytes of a node's error message that are passed on.
+/// Maximum bytes forwarded of a node's error message.
 const ERROR_BYTES_MAX: usize = 16 << 10;
 
-/// Parameters that go on to the node.
+/// Query parameters that are forwarded to the node.
 const PARAMETERS: [&str; 8] =
     ["follow", "limitBytes", "previous", "sinceSeconds", "sinceTime", "stream", "tailLines", "timestamps"];
 
-/// Answers with a container's output.
+/// Responds with a container's log.
 pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Reply, Status> {
     validate(&call.query, on.name)?;
     let snapshot = api.state(ReadAt::Latest).await?;
@@ -35,12 +35,12 @@ pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Re
     let container = container(&pod, call.query.text("container"))?;
     let node_name = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
     if node_name.is_empty() {
-        // Nothing has run yet; upstream answers with no lines too.
+        // Nothing has run yet; upstream also returns an empty log.
         return Ok(Reply::of(StatusCode::OK, TEXT, Content::Whole(Vec::new().into())));
     }
     has_output(&pod, container, call.query.is_set("previous"))?;
     let node = node(&snapshot, node_name)?;
-    // Until the next run is begun, the one that `lastState` tells of is the newest that the node has.
+    // Until the container restarts, the run in `lastState` is the node's latest, so `previous` is not forwarded.
     let status = container_status(&pod, container);
     let state = status.and_then(|status| status.state.as_ref());
     let reason = state.and_then(|state| state.waiting.as_ref()?.reason.as_deref());
@@ -49,7 +49,7 @@ pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Re
         PARAMETERS.into_iter().filter(|name| !(waits && *name == "previous")).collect();
     let asked = passed_on(&call.query, &parameters);
     let separator = if asked.is_empty() { '?' } else { '&' };
-    // A run that said nothing has no file, so a node that was restarted learns of it only from here.
+    // A run without output has no log file, so a restarted node learns of it only from this parameter.
     let run = status.map_or(0, |status| status.restart_count.max(0));
     let path = format!("/containerLogs/{}/{}/{container}{asked}{separator}run={run}", on.namespace, on.name);
     let answer =
@@ -57,13 +57,13 @@ pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Re
     pass(answer).await
 }
 
-/// The Node object of a name.
+/// Looks up a Node by name.
 pub(super) fn node(snapshot: &Snapshot, name: &str) -> Result<Node, Status> {
     let nodes = registry::kind_of::<Node>();
     try_decode(snapshot.get(&nodes.key("", name)).ok_or_else(|| Status::not_found(&**nodes, name))?)
 }
 
-/// Passes on what the node says: its lines, or its reason to have none.
+/// Forwards the node's response: the log lines, or its error.
 async fn pass(answer: Response<ResponseBody>) -> Result<Reply, Status> {
     let (parts, body) = answer.into_parts();
     if parts.status == StatusCode::OK {
@@ -72,7 +72,7 @@ async fn pass(answer: Response<ResponseBody>) -> Result<Reply, Status> {
     Err(refused(parts.status, body).await)
 }
 
-/// The node's reason not to answer.
+/// Converts a node's error response to a Status.
 pub(super) async fn refused(code: StatusCode, body: ResponseBody) -> Status {
     let text = collect(body, ERROR_BYTES_MAX, |_| true).await.unwrap_or_default();
     let text = String::from_utf8_lossy(&text).trim().to_owned();
@@ -115,7 +115,7 @@ fn validate(query: &Query, pod: &str) -> Result<(), Status> {
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid(kind, pod, &errors)) }
 }
 
-/// The container asked for, or the only one.
+/// The requested container, or the only one.
 pub(super) fn container<'a>(pod: &'a Pod, asked: Option<&'a str>) -> Result<&'a str, Status> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let spec = pod.spec.as_ref();
@@ -147,7 +147,7 @@ pub(super) fn container<'a>(pod: &'a Pod, asked: Option<&'a str>) -> Result<&'a 
     }
 }
 
-/// Whether the container has, or had, something to say; else why not, in the node agent's words.
+/// Checks that the container has, or had, a log. Errors use the node agent's wording.
 fn has_output(pod: &Pod, container: &str, previous: bool) -> Result<(), Status> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let refuse =

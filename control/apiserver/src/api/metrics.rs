@@ -25,18 +25,18 @@ use prometheus_client::registry::Registry;
 
 use super::reply::{Content, Reply};
 
-/// Bounds of the duration buckets, in seconds: upstream's, and finer ones below, where our answers are.
+/// Bounds of the duration buckets, in seconds: upstream's, plus finer low ones, where most of Isopod's latencies fall.
 const DURATIONS: [f64; 18] = [
     0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 20.0,
     30.0, 60.0,
 ];
 
-/// What a request was about, as far as metrics tell requests apart.
+/// The metric labels that classify a request.
 #[derive(Clone, Debug, Default, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub(crate) struct Subject {
     /// `GET`, `LIST`, `WATCH`, `POST`, …
     pub(crate) verb: &'static str,
-    /// API group; empty for core and for paths that are no resource.
+    /// API group; empty for core and for non-resource paths.
     pub(crate) group: String,
     /// API version.
     pub(crate) version: String,
@@ -71,7 +71,7 @@ struct Deprecated {
     version: String,
     resource: String,
     subresource: String,
-    /// Empty: no release is named for the end of any kind that is served.
+    /// Always empty: no served kind has an announced removal release.
     removed_release: &'static str,
 }
 
@@ -89,7 +89,7 @@ struct Watched {
 
 type Durations = Family<Subject, Histogram, fn() -> Histogram>;
 
-/// The API's counters, and the registry in which all of the process's metrics are.
+/// The API's metrics, and the registry of all metrics of the process.
 pub(crate) struct Metrics {
     registry: Registry,
     requests: Family<Outcome, Counter>,
@@ -102,7 +102,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the API's metrics beside those that are there.
+    /// Adds the API's metrics to `registry`.
     pub(crate) fn new(
         mut registry: Registry,
         build: [(&'static str, String); 9],
@@ -162,23 +162,24 @@ impl Metrics {
         Metrics { registry, ..metrics }
     }
 
-    /// Counts a request that has been answered.
+    /// Counts a completed request.
     pub(crate) fn answered(&self, subject: Subject, is_dry_run: bool, code: StatusCode, took: Duration) {
         self.durations.get_or_create(&subject).observe(took.as_secs_f64());
         let dry_run = if is_dry_run { "All" } else { "" };
         self.requests.get_or_create(&Outcome { subject, dry_run, code: code.as_u16() }).inc();
     }
 
-    /// Counts a failed request once more if the member ended it to protect itself.
+    /// Additionally counts a failed request as a termination if the member ended it to protect itself.
     pub(crate) fn failed(&self, subject: impl FnOnce() -> Subject, status: &Status) {
-        // What names a cause is about objects: a budget that forbids an eviction, a version that is yet to come.
+        // A Status with causes concerns objects, not overload: a budget that forbids an eviction, or a future resource
+        // version.
         let has_cause = status.details.as_ref().is_some_and(|details| !details.causes.is_empty());
         if matches!(status.reason, Reason::TooManyRequests | Reason::Timeout) && !has_cause {
             self.terminations.get_or_create(&Termination { subject: subject(), code: status.code }).inc();
         }
     }
 
-    /// Notes that a kind was asked for, if it is deprecated.
+    /// Records a request for a kind, if the kind is deprecated.
     pub(crate) fn requested(&self, kind: &Kind, subresource: Option<&str>) {
         if kind.deprecation.is_none() {
             return;
@@ -212,7 +213,7 @@ impl Metrics {
         self.watch_events.get_or_create_owned(&watched)
     }
 
-    /// Answers `/metrics`, in the format that the `Accept` header asks for.
+    /// Serves `/metrics`, in the format that the `Accept` header requests.
     pub(crate) fn answer(&self, accept: &str) -> Reply {
         let mut text = String::new();
         match encode(&mut text, &self.registry).map(|()| as_accepted(text, accept)) {
@@ -224,7 +225,7 @@ impl Metrics {
     }
 }
 
-/// Something that is counted as open while this lives.
+/// A guard that decrements its gauge when dropped.
 pub(crate) struct Open(Gauge);
 
 impl Open {
@@ -240,10 +241,10 @@ impl Drop for Open {
     }
 }
 
-/// Tells the kinds that are served.
+/// Returns the served kinds.
 type Kinds = Box<dyn Fn() -> Arc<isopod_spec::registry::Kinds> + Send + Sync>;
 
-/// Counts stored objects when asked.
+/// Counts stored objects at scrape time.
 struct StoredObjects {
     store: Store,
     kinds: Kinds,

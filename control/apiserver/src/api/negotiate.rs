@@ -3,20 +3,21 @@
 //! Objects are returned as JSON, either whole, as a Table or as metadata only. Discovery has an aggregated form.
 //! Complete responses in the plain form are also available as YAML.
 
-/// How objects are shown.
+/// The representation of objects in a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Form {
-    /// As they are.
+    /// Whole objects.
     Object,
     /// `as=Table`
     Table(Meta),
     /// `as=PartialObjectMetadata` and `…List`
     Partial(Meta),
-    /// What a node gets for that: only which object it is. Annotations may hold all of a Secret, as `kubectl apply` leaves them.
+    /// Replaces `Partial` for nodes: only the object's identity. Annotations written by `kubectl apply` may contain a
+    /// whole Secret.
     Names(Meta),
 }
 
-/// The version of `meta.k8s.io` in which a form is asked for. They differ in name only.
+/// The requested version of `meta.k8s.io`. The versions differ in name only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Meta {
     /// `v=v1`
@@ -26,7 +27,7 @@ pub(crate) enum Meta {
 }
 
 impl Meta {
-    /// What answers have as their `apiVersion`.
+    /// The `apiVersion` of responses.
     pub(crate) fn api_version(self) -> &'static str {
         match self {
             Meta::V1 => "meta.k8s.io/v1",
@@ -35,14 +36,14 @@ impl Meta {
     }
 }
 
-/// How much of each object goes with a Table's row (`includeObject`).
+/// How much of each object is included in a Table row (`includeObject`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum IncludeObject {
     /// Nothing.
     None,
     /// Its metadata: the default.
     Metadata,
-    /// All of it.
+    /// The whole object.
     Object,
 }
 
@@ -55,7 +56,7 @@ pub(crate) enum DiscoveryForm {
     Aggregated,
 }
 
-/// In what a request body is written.
+/// The media type of a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MediaType {
     /// `application/json`
@@ -66,10 +67,10 @@ pub(crate) enum MediaType {
     Protobuf,
 }
 
-/// What answers can be written in, as 406 lists it.
+/// Supported media types of responses, as listed in a 406 response.
 pub(crate) const ANSWERS: [&str; 2] = ["application/json", "application/yaml"];
 
-/// At most this many entries of an `Accept` header are looked at.
+/// Maximum number of `Accept` entries that are parsed.
 const RANGES_MAX: usize = 32;
 
 /// One entry of an `Accept` header.
@@ -107,7 +108,7 @@ impl<'a> Range<'a> {
         self.media == "application/yaml" && self.parameter("as").is_empty()
     }
 
-    /// The object form this entry asks for; `None` when we cannot give it.
+    /// The object form that this entry requests; `None` if it is unsupported.
     fn form(&self) -> Option<Form> {
         if !self.takes_json() {
             return None;
@@ -140,7 +141,7 @@ impl<'a> Range<'a> {
     }
 }
 
-/// Entries by falling quality; equals keep the client's order.
+/// Entries by descending quality; ties keep the client's order.
 fn ranges(accept: &str) -> Vec<Range<'_>> {
     let mut ranges: Vec<Range<'_>> = accept
         .split(',')
@@ -161,25 +162,25 @@ fn first<T>(accept: Option<&str>, default: T, pick: impl Fn(&Range<'_>) -> Optio
     }
 }
 
-/// The form in which objects are answered; `None` = nothing the client takes can be given (406).
+/// The form of objects in the response; `None` if the client accepts no supported form (406).
 pub(crate) fn object_form(accept: Option<&str>) -> Option<Form> {
     first(accept, Form::Object, |range| range.takes_yaml().then_some(Form::Object).or_else(|| range.form()))
 }
 
-/// Whether the client takes whole objects: what is not stored has no other form.
+/// Whether the client accepts whole objects, the only form of objects that are not stored.
 pub(crate) fn takes_objects(accept: Option<&str>) -> bool {
     let whole = |range: &Range<'_>| range.takes_yaml() || range.form() == Some(Form::Object);
     first(accept, (), |range| whole(range).then_some(())).is_some()
 }
 
-/// The form in which events are sent; `None` = 406. They are lines, which YAML has none of.
+/// The form of watch events; `None` means 406. Events are line-delimited, which rules out YAML.
 pub(crate) fn event_form(accept: Option<&str>) -> Option<Form> {
     first(accept, Form::Object, |range| range.form())
 }
 
-/// Whether the first thing that the client takes and can be given is YAML.
+/// Whether YAML is the client's most preferred supported type.
 pub(crate) fn prefers_yaml(accept: Option<&str>) -> bool {
-    // Most clients never say the word, and this is asked of every request.
+    // Fast path: this runs for every request, and most clients never mention YAML.
     accept.is_some_and(|accept| accept.contains("yaml"))
         && first(accept, false, |range| {
             let json = || range.form().is_some() || range.discovery_form().is_some();
@@ -192,7 +193,7 @@ pub(crate) fn discovery_form(accept: Option<&str>) -> Option<DiscoveryForm> {
     first(accept, DiscoveryForm::Plain, |range| range.discovery_form())
 }
 
-/// Whether plain JSON, in no special form, is among what the client takes.
+/// Whether the client accepts plain JSON, in no special form.
 pub(crate) fn takes_plain_json(accept: Option<&str>) -> bool {
     first(accept, (), |range| (range.takes_json() && range.parameter("as").is_empty()).then_some(()))
         .is_some()
@@ -208,7 +209,7 @@ pub(crate) fn include_object(value: Option<&str>) -> Option<IncludeObject> {
     }
 }
 
-/// The type of a body; JSON when the client does not say. `None` = 415.
+/// The media type of a body; JSON if unspecified. `None` means 415.
 pub(crate) fn media_type(content_type: Option<&str>) -> Option<MediaType> {
     let essence = content_type.unwrap_or_default().split(';').next().unwrap_or_default().trim();
     match essence.to_ascii_lowercase().as_str() {

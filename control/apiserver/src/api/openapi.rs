@@ -17,15 +17,15 @@ use super::discovery::{hash, is_known};
 use super::negotiate;
 use super::reply::{Content, JSON, Reply};
 
-/// How long a document may be kept under the address that names its content.
+/// The cache lifetime of a document at its content-addressed URL.
 const KEPT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The documents of the kinds that were served when somebody last asked.
+/// Caches the documents of the kinds that were served at the last request.
 #[derive(Default)]
 pub(crate) struct Served(ArcSwap<(Arc<Kinds>, Arc<Documents>)>);
 
 impl Served {
-    /// The documents of these kinds. What did not change is not made again.
+    /// The documents of these kinds. Unchanged documents are reused.
     pub(crate) fn of(&self, kinds: &Arc<Kinds>) -> Arc<Documents> {
         let known = self.0.load();
         if Arc::ptr_eq(&known.0, kinds) {
@@ -37,7 +37,7 @@ impl Served {
     }
 }
 
-/// Answers `/openapi/v3`.
+/// Serves `/openapi/v3`.
 pub(crate) async fn index(
     documents: &Arc<Documents>,
     remote: &[Arc<Discovered>],
@@ -57,7 +57,7 @@ pub(crate) async fn index(
     Ok(tagged(body.into(), &tag, call))
 }
 
-/// Answers `/openapi/v3/<path>`.
+/// Serves `/openapi/v3/<path>`.
 pub(crate) async fn document(documents: &Arc<Documents>, path: &str, call: &Call) -> Result<Reply, Status> {
     takes_json(call)?;
     let wanted = path.to_owned();
@@ -78,13 +78,13 @@ pub(crate) async fn document(documents: &Arc<Documents>, path: &str, call: &Call
     Ok(reply)
 }
 
-/// The one form in which client-go asks for version 2.
+/// The only media type in which client-go requests version 2.
 const VERSION_2: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
-/// The same as a media type that can be parsed: `@` may not be in one.
+/// The response's equivalent, since `@` is not valid in a media type.
 const VERSION_2_SENT: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// Answers `/openapi/v2`, in JSON or protobuf.
+/// Serves `/openapi/v2`, in JSON or protobuf.
 pub(crate) async fn version_2(documents: &Arc<Documents>, call: &Call) -> Result<Reply, Status> {
     let accepted = call.header(&header::ACCEPT).unwrap_or_default();
     let is_protobuf =
@@ -113,7 +113,7 @@ fn takes_json(call: &Call) -> Result<(), Status> {
     }
 }
 
-/// Runs `make` where it may take its time: a document is made when it is first asked for.
+/// Runs `make` on a blocking thread: documents are generated on first request.
 async fn making<T: Send + 'static>(
     documents: &Arc<Documents>,
     make: impl FnOnce(&Documents) -> Option<T> + Send + 'static,

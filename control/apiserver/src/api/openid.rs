@@ -7,7 +7,8 @@ use serde_json::json;
 
 use super::reply::{Content, Reply};
 
-/// Answers `/.well-known/openid-configuration`. The keys are at the issuer's own name, which every pod reaches.
+/// Serves `/.well-known/openid-configuration`. The key set's URL uses the issuer's host name, which every pod can
+/// reach.
 pub(crate) fn configuration() -> Reply {
     let body = json!({
         "issuer": ISSUER,
@@ -19,7 +20,7 @@ pub(crate) fn configuration() -> Reply {
     Reply::json(StatusCode::OK, body.to_string())
 }
 
-/// Answers `/openid/v1/jwks`.
+/// Serves `/openid/v1/jwks`.
 pub(crate) fn keys(key: &SigningKey) -> Reply {
     const TYPE: HeaderValue = HeaderValue::from_static("application/jwk-set+json");
     Reply::of(StatusCode::OK, TYPE, Content::Whole(key.key_set().to_string().into()))

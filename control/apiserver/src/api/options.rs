@@ -14,7 +14,7 @@ use super::query::Query;
 pub(crate) enum ReadAt {
     /// Includes every write acknowledged before the request.
     Latest,
-    /// Whatever this member has now.
+    /// This member's current state, which may be stale.
     Any,
     /// At least as new as the revision.
     NotOlderThan(Revision),
@@ -36,9 +36,9 @@ pub(crate) struct ListOptions {
 /// Where a watch begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WatchFrom {
-    /// Every object as it is, as ADDED events, then changes.
+    /// The current objects as ADDED events, then changes.
     State(ReadAt),
-    /// Changes after the present.
+    /// Changes from now on.
     Now,
     /// Changes after this revision.
     Revision(Revision),
@@ -47,13 +47,12 @@ pub(crate) enum WatchFrom {
 /// A watch request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WatchOptions {
-    /// Where it begins.
     pub(crate) from: WatchFrom,
-    /// Whether the client takes BOOKMARK events.
+    /// Whether the client accepts BOOKMARK events.
     pub(crate) bookmarks: bool,
     /// Whether a bookmark marks the end of the initial state (streaming lists).
     pub(crate) initial_events_end: bool,
-    /// After how long the server ends the watch; `None` = the server's choice.
+    /// The requested duration of the watch; `None` lets the server choose.
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -145,7 +144,7 @@ fn read_at(version: Option<Revision>, asked: Option<Match>, paged: bool) -> Read
         (None, _) => ReadAt::Latest,
         (Some(Revision(0)), _) => ReadAt::Any,
         (Some(revision), Some(Match::Exact)) => ReadAt::Exact(revision),
-        // A first page at a version, without a match rule, has always meant exactly that version.
+        // As upstream, a first page with a version and no match rule means exactly that version.
         (Some(revision), None) if paged => ReadAt::Exact(revision),
         (Some(revision), _) => ReadAt::NotOlderThan(revision),
     }

@@ -9,13 +9,13 @@ use isopod_raft_store::Revision;
 use isopod_spec::status::Status;
 use serde::{Deserialize, Serialize};
 
-/// Longer tokens are refused unread; names and namespaces together have at most 507 bytes.
+/// Longer tokens are rejected without decoding; a name and a namespace together have at most 507 bytes.
 const TOKEN_BYTES_MAX: usize = 2048;
 
-/// Where a list goes on.
+/// The position at which a list continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Token {
-    /// The state being listed; `None` = the present, after the first state had expired.
+    /// The revision being listed; `None` means the latest, after the original revision has expired.
     pub(crate) revision: Option<Revision>,
     /// First key of the next page, without the prefix of the list.
     pub(crate) start: String,
@@ -31,14 +31,14 @@ struct Wire {
 const VERSION: &str = "meta.k8s.io/v1";
 
 impl Token {
-    /// The token as the client gets it.
+    /// Encodes the token for the client.
     pub(crate) fn encode(&self) -> String {
         let rv = self.revision.map_or(-1, |revision| i64::try_from(revision.0).unwrap_or(i64::MAX));
         let wire = Wire { v: VERSION.to_owned(), rv, start: self.start.clone() };
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(&wire).expect("two strings and a number"))
     }
 
-    /// Reads a token back; 400 when it is not one of ours.
+    /// Decodes a token; 400 if it is invalid.
     pub(crate) fn decode(text: &str) -> Result<Token, Status> {
         let invalid = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
         if text.len() > TOKEN_BYTES_MAX {

@@ -21,16 +21,16 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
-/// What a 415 to a patch lists.
+/// Supported patch types, as listed in a 415 response.
 const PATCH_TYPES: [&str; 4] = [JSON_PATCH, MERGE_PATCH, STRATEGIC_PATCH, APPLY_PATCH];
 
-/// A patch, read and not yet applied.
+/// A parsed patch that is not yet applied.
 pub(crate) struct Patch {
     kind: PatchType,
     bytes: Bytes,
 }
 
-/// Patches what `target` names of an object.
+/// Patches the `target` part of an object.
 pub(crate) async fn patch(
     api: &Api,
     on: &ObjectRef<'_>,
@@ -57,7 +57,7 @@ pub(crate) async fn patch(
     Ok(written_reply(api, &view, &written)?.warn(warnings))
 }
 
-/// Reads the patch in the body; its type is that of the body.
+/// Reads the patch in the body; `Content-Type` determines its type.
 pub(crate) async fn read(call: &mut Call) -> Result<Patch, Status> {
     let kind = match content_type(call) {
         JSON_PATCH => PatchType::Json,
@@ -73,7 +73,7 @@ pub(crate) async fn read(call: &mut Call) -> Result<Patch, Status> {
     Ok(Patch { kind, bytes: call.read_body().await? })
 }
 
-/// Whether the body is a configuration to be applied.
+/// Whether the request is a server-side apply.
 pub(crate) fn is_apply(call: &Call) -> bool {
     content_type(call) == APPLY_PATCH
 }
@@ -91,7 +91,7 @@ impl Patch {
         }
     }
 
-    /// Its fields that occur twice, as warnings or under `Strict` as an error.
+    /// Reports duplicate fields as warnings, or as an error under `Strict`.
     pub(crate) fn check(&self, validation: FieldValidation) -> Result<Vec<String>, Status> {
         body::check_patch(&self.bytes, validation)
     }
@@ -105,7 +105,7 @@ impl Patch {
         validation: FieldValidation,
     ) -> Result<Decoded, Status> {
         let mut warnings = self.check(validation)?;
-        // Nearly no patch speaks of managed fields, and reading them takes as long as the rest.
+        // Few patches touch managed fields, and parsing them takes as long as the rest of the object.
         let stored = if self.reaches_managed_fields() { &current.entry.value[..] } else { current.plain };
         let mut read = |stored: &[u8]| {
             let whole = kind.object_json(stored, current.entry.modified.0);
@@ -116,8 +116,8 @@ impl Patch {
             kind.decode(&checked.json)
         };
         let object = if reach == Reach::Metadata {
-            // Labels, annotations, finalizers: what most patches change. The rest stands as it was decoded, and whoever
-            // wrote it was told what is to be said of it.
+            // Most patches change only labels, annotations or finalizers. The rest is reused as decoded; its warnings
+            // were reported when it was written.
             let metadata = [b"{\"metadata\":", resource::metadata(stored), b"}"].concat();
             let mut object = current.object.boxed_clone();
             *object.meta_mut() = std::mem::take(read(&metadata)?.meta_mut());
@@ -131,7 +131,7 @@ impl Patch {
         Ok(Decoded { object, warnings })
     }
 
-    /// Whether the patch may look into managed fields; false only when it surely does not.
+    /// Whether the patch may access managed fields; false only if it certainly does not.
     fn reaches_managed_fields(&self) -> bool {
         let has = |text: &[u8]| self.bytes.windows(text.len()).any(|window| window == text);
         let names_them = has(b"managedFields") || has(b"\\u");

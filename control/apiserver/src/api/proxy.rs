@@ -24,21 +24,21 @@ use super::options::ReadAt;
 use super::reply::{Content, Reply, TEXT};
 use super::{Api, ObjectRef, log};
 
-/// Slashes before what is asked of a node: `/api/v1/nodes/<name>/proxy/`.
+/// The number of slashes before the proxied path of a node: `/api/v1/nodes/<name>/proxy/`.
 const SLASHES_OF_NODES: usize = 6;
-/// The same of a pod or Service: `/api/v1/namespaces/<namespace>/pods/<name>/proxy/`.
+/// The same for a pod or Service: `/api/v1/namespaces/<namespace>/pods/<name>/proxy/`.
 const SLASHES_IN_NAMESPACES: usize = 8;
 
-/// A node marks so what it says itself, where the pod could not be asked.
+/// Marks a response that the node generated itself because the pod was unreachable.
 const NOT_REACHED: HeaderName = HeaderName::from_static("isopod-not-reached");
-/// Gives a page an origin of its own.
+/// A Content Security Policy that gives the page a unique origin.
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-modals allow-downloads";
-/// Most bytes of a node's reason that are passed on.
+/// Maximum bytes forwarded of a node's error message.
 const REASON_BYTES_MAX: usize = 4 << 10;
 
-/// Asks a node's own server, and passes its answer on, whatever it says.
+/// Proxies a request to a node's server, and forwards the response whatever its status.
 pub(crate) async fn node(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Reply, Status> {
-    // A port may be named as with a kubelet; there is only one server.
+    // A port may be given, as for a kubelet. It is ignored, since a node has only one server.
     let name = on.name.split(':').next().unwrap_or_default();
     let snapshot = api.state(ReadAt::Latest).await?;
     let node = log::node(&snapshot, name)?;
@@ -55,7 +55,7 @@ pub(crate) async fn node(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<R
     Ok(passed_on(answer))
 }
 
-/// Hands the request on to a pod, or to one of the pods of a Service.
+/// Proxies the request to a pod, or to one of the pods of a Service.
 pub(crate) async fn pod(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Result<Reply, Status> {
     let uri = call.uri.clone();
     let (prefix, path) = split(&uri, SLASHES_IN_NAMESPACES);
@@ -95,14 +95,14 @@ pub(crate) async fn pod(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Resul
     }
 }
 
-/// Whether a browser may show the response at this member's own origin, where the dashboard keeps its token. A page
+/// Whether a browser may show the response at this member's own origin, where the dashboard stores its token. A page
 /// behind `kubectl proxy`, which authenticates and adds `X-Forwarded-For`, has that proxy's origin instead.
 fn shares_the_dashboard_origin(call: &Call) -> bool {
     call.identity.user == ANONYMOUS
         || (call.headers.contains_key("sec-fetch-site") && !call.headers.contains_key("x-forwarded-for"))
 }
 
-/// What the node is to ask the pod.
+/// The request that the node forwards to the pod.
 fn request(
     call: &mut Call,
     place: &ProxyTarget,
@@ -129,7 +129,7 @@ fn request(
     Ok(request)
 }
 
-/// The path up to the word `proxy`, and what follows it, with its slash.
+/// Splits the path after the `proxy` segment; the remainder keeps its leading slash.
 fn split(uri: &Uri, slashes: usize) -> (&str, Option<&str>) {
     let path = uri.path();
     match path.match_indices('/').nth(slashes - 1) {
@@ -142,7 +142,7 @@ fn with_query(path: &str, uri: &Uri) -> String {
     uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"))
 }
 
-/// Relative links of a page work only below its directory.
+/// Redirects to the path with a trailing slash, which a page's relative links need.
 fn to_directory(prefix: &str, uri: &Uri) -> Reply {
     let nothing = Content::Whole(Vec::new().into());
     let reply = Reply::of(StatusCode::MOVED_PERMANENTLY, TEXT, nothing);
@@ -152,7 +152,7 @@ fn to_directory(prefix: &str, uri: &Uri) -> Reply {
     }
 }
 
-/// The answer with redirects, and links of a page, that lead below `prefix`.
+/// Rewrites the response's redirects and HTML links to point below `prefix`.
 fn below(answer: Response<ResponseBody>, prefix: &str, hosts: &[Option<&str>]) -> Response<ResponseBody> {
     let (mut parts, body) = answer.into_parts();
     let location = parts.headers.get(header::LOCATION).and_then(|location| location.to_str().ok());
@@ -175,7 +175,7 @@ fn below(answer: Response<ResponseBody>, prefix: &str, hosts: &[Option<&str>]) -
     Response::from_parts(parts, StreamBody::new(pieces).boxed_unsync())
 }
 
-/// The answer as it comes.
+/// Streams the response through unchanged.
 fn passed_on(answer: Response<ResponseBody>) -> Reply {
     let (mut parts, body) = answer.into_parts();
     headers::end_connection(&mut parts.headers);
@@ -185,7 +185,7 @@ fn passed_on(answer: Response<ResponseBody>) -> Reply {
     reply
 }
 
-/// Tells the client that the connection is the pod's now.
+/// The 101 response that hands the connection over to the pod.
 fn switched(answer: &Response<ResponseBody>) -> Reply {
     let nothing = Content::Whole(Vec::new().into());
     let mut reply = Reply::of(StatusCode::SWITCHING_PROTOCOLS, TEXT, nothing);

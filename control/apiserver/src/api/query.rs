@@ -1,8 +1,8 @@
 //! Parses the query string, and converts values by Kubernetes' rules.
 
-/// Most words of a command that is run in a container, each a parameter of its own.
+/// Maximum number of arguments of an `exec` command; each is a separate parameter.
 pub(crate) const WORDS_MAX: usize = 4096;
-/// More parameters than this are not read.
+/// Parameters beyond this number are ignored.
 const PARAMETERS_MAX: usize = WORDS_MAX + 256;
 
 /// Decoded parameters in the order in which they were sent.
@@ -10,19 +10,19 @@ const PARAMETERS_MAX: usize = WORDS_MAX + 256;
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Reads `a=b&c=d`; what is no UTF-8 after decoding is replaced, as it can match nothing.
+    /// Parses `a=b&c=d`. Invalid UTF-8 after decoding is replaced, as it can match nothing.
     pub(crate) fn parse(raw: Option<&str>) -> Query {
         let pairs = form_urlencoded::parse(raw.unwrap_or_default().as_bytes());
         Query(pairs.into_owned().take(PARAMETERS_MAX).collect())
     }
 
-    /// Gives a parameter this value, whatever it was sent with.
+    /// Sets a parameter, replacing any existing values.
     pub(crate) fn set(&mut self, name: &str, value: String) {
         self.0.retain(|(own, _)| own != name);
         self.0.push((name.to_owned(), value));
     }
 
-    /// The first value of a parameter, also when empty.
+    /// The first value of a parameter, even if it is empty.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
     }
@@ -37,7 +37,7 @@ impl Query {
         self.0.iter().filter(move |(own, _)| own == name).map(|(_, value)| value.as_str())
     }
 
-    /// The one value that the field selector lets a field have. Only what is told apart without doubt.
+    /// The single value that the field selector requires of a field. Only unambiguous selectors are recognized.
     pub(crate) fn selected(&self, field: &str) -> Option<&str> {
         let selector = self.text("fieldSelector").filter(|selector| !selector.contains('\\'))?;
         let value = selector.split(',').find_map(|term| {
@@ -59,7 +59,7 @@ impl Query {
         self.flag(name).unwrap_or(false)
     }
 
-    /// An integer; `Err` holds what could not be read as one.
+    /// An integer; `Err` holds the text that failed to parse.
     pub(crate) fn integer(&self, name: &str) -> Result<Option<i64>, &str> {
         self.text(name).map(|value| value.parse().map_err(|_| value)).transpose()
     }

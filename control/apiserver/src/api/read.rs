@@ -14,7 +14,7 @@ use super::{Api, ObjectRef};
 /// How long a read waits for a revision that this member has not seen yet.
 const FRESHNESS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// Answers with one object.
+/// Responds with one object.
 pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Reply, Status> {
     let view = view(on.kind, call)?;
     let snapshot = api.state(options::get(&call.query)?).await?;
@@ -25,7 +25,7 @@ pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Re
 }
 
 impl Api {
-    /// A state as fresh as asked for.
+    /// A snapshot with the requested freshness.
     pub(crate) async fn state(&self, at: ReadAt) -> Result<Snapshot, Status> {
         let store = self.objects.store();
         let failed = |error: ReadError| match error {

@@ -17,37 +17,37 @@ use isopod_spec::status::Status;
 
 use crate::fairness::{LongRunning, Quota};
 
-/// Answers smaller than this are not compressed: upstream's bound, below which it costs more than it saves.
+/// Smaller responses are not compressed: upstream's threshold, below which it costs more than it saves.
 const GZIP_BYTES_MIN: usize = 128 << 10;
 
-/// Warnings beyond this many bytes in total are cut to [`WARNING_CHARS_MAX`] each, then left out.
+/// If warnings exceed this total size, each is truncated to [`WARNING_CHARS_MAX`]. Those beyond four times this size
+/// are dropped.
 const WARNINGS_BYTES_MAX: usize = 4 << 10;
 const WARNING_CHARS_MAX: usize = 256;
 
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 pub(crate) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
-/// The content of an answer.
+/// The body of a response.
 pub(crate) enum Content {
-    /// Known whole.
+    /// Fully buffered.
     Whole(Bytes),
-    /// Made while it is sent; may be compressed.
+    /// Generated while it is sent; may be compressed.
     Chunks(BoxStream<'static, Result<Bytes, BoxError>>),
-    /// Events or log lines that must reach the client as they come.
+    /// Events or log lines that must reach the client without buffering.
     Live(BoxStream<'static, Result<Bytes, BoxError>>),
 }
 
-/// What a verb answers.
+/// A handler's response.
 pub(crate) struct Reply {
     /// HTTP status.
     pub(crate) code: StatusCode,
     /// `Content-Type`
     pub(crate) content_type: HeaderValue,
-    /// Headers of this answer alone.
+    /// Headers specific to this response.
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     /// Texts for `Warning` headers.
     pub(crate) warnings: Vec<String>,
-    /// The body.
     pub(crate) content: Content,
 }
 
@@ -57,13 +57,13 @@ impl Reply {
         Reply::of(code, JSON, Content::Whole(body.into()))
     }
 
-    /// Plain text that no browser should take for anything else.
+    /// Plain text, with browsers' content sniffing disabled.
     pub(crate) fn text(code: StatusCode, body: impl Into<Bytes>) -> Reply {
         Reply::of(code, TEXT, Content::Whole(body.into()))
             .with(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"))
     }
 
-    /// A Status as an answer.
+    /// A Status as a response.
     pub(crate) fn status(status: &Status) -> Reply {
         let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let reply = Reply::json(code, status.to_json());
@@ -73,18 +73,18 @@ impl Reply {
         }
     }
 
-    /// Any answer.
+    /// A response with any content type.
     pub(crate) fn of(code: StatusCode, content_type: HeaderValue, content: Content) -> Reply {
         Reply { code, content_type, headers: Vec::new(), warnings: Vec::new(), content }
     }
 
-    /// The same with one more header.
+    /// Adds a header.
     pub(crate) fn with(mut self, name: HeaderName, value: HeaderValue) -> Reply {
         self.headers.push((name, value));
         self
     }
 
-    /// The same, counted as a request that lasts until its stream has ended.
+    /// Counts the request as long-running until its stream ends.
     pub(crate) fn during(mut self, long_running: LongRunning) -> Reply {
         if let Content::Live(stream) = self.content {
             let counted = stream.inspect(move |_| {
@@ -95,14 +95,14 @@ impl Reply {
         self
     }
 
-    /// The same with warnings for the client.
+    /// Adds warnings for the client.
     pub(crate) fn warn(mut self, warnings: Vec<String>) -> Reply {
         self.warnings.extend(warnings);
         self
     }
 }
 
-/// How the client wants its answer.
+/// The client's preferences for encoding the response.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ResponseOptions {
     /// Indented JSON.
@@ -113,7 +113,7 @@ pub(crate) struct ResponseOptions {
     pub(crate) head: bool,
 }
 
-/// Turns an answer into an HTTP response, which counts on the caller's account until it was taken.
+/// Converts a reply to an HTTP response, whose bytes are charged to the caller's quota until they are sent.
 pub(crate) fn respond(
     reply: Reply,
     response_options: ResponseOptions,
@@ -179,7 +179,7 @@ fn compressed(content: Content) -> (Content, bool) {
     }
 }
 
-/// Compresses a stream chunk by chunk; what the compressor holds back goes out with the next chunk.
+/// Compresses a stream chunk by chunk; data that the compressor buffers is sent with the next chunk.
 fn zip(stream: BoxStream<'static, Result<Bytes, BoxError>>) -> BoxStream<'static, Result<Bytes, BoxError>> {
     let encoder = GzEncoder::new(Vec::new(), Compression::fast());
     futures::stream::unfold(Some((stream, encoder)), |state| async {
@@ -206,7 +206,7 @@ fn zip(stream: BoxStream<'static, Result<Bytes, BoxError>>) -> BoxStream<'static
     .boxed()
 }
 
-/// Indents whole documents; what streams stays as it is, and so does what is so deep that it would grow beyond measure.
+/// Indents buffered documents. Streams are unchanged, and so is JSON nested so deeply that it would grow excessively.
 fn indented(content: Content) -> Content {
     match content {
         Content::Whole(bytes) => Content::Whole(indent(&bytes).map_or(bytes, Bytes::from)),
@@ -307,7 +307,7 @@ mod tests {
         assert_eq!(warnings(&["a \"b\"\n", "x", "x"]), [r#"299 - "a \"b\" ""#, r#"299 - "x""#]);
         let long = "y".repeat(5000);
         assert_eq!(warnings(&[&long])[0].len(), WARNING_CHARS_MAX + r#"299 - """#.len());
-        // As long as all together are within 4096 bytes, none is cut; beyond that each is, to 256 characters.
+        // Within 4096 bytes in total, no warning is truncated; beyond that, each is truncated to 256 characters.
         let (one, other) = ("a".repeat(3796), "é".repeat(300));
         let told = |text: &str| format!("299 - \"{text}\"");
         assert_eq!(warnings(&[&one, &other[..300]]), [told(&one), told(&other[..300])]);

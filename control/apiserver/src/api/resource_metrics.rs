@@ -24,7 +24,7 @@ use super::selection::Selection;
 use super::view::{ListHead, View};
 use super::{Api, ObjectRef, log};
 
-/// Lists what the nodes, or the pods of a namespace or of all, use.
+/// Lists the resource usage of nodes, or of the pods of one or all namespaces.
 pub(crate) async fn list(
     api: &Api,
     kind: &Arc<Kind>,
@@ -53,7 +53,7 @@ pub(crate) async fn list(
     Ok(Reply::json(StatusCode::OK, written).warn(warnings.collect()))
 }
 
-/// A list of objects that are in no store.
+/// Renders a list of objects that are not stored.
 pub(crate) fn write(view: &View, objects: &[Box<dyn Object>], revision: Revision) -> Result<Vec<u8>, Status> {
     let (mut out, now) = (Vec::new(), Timestamp::now());
     view.write_list_head(&mut out, &ListHead { revision, ..ListHead::default() });
@@ -67,7 +67,7 @@ pub(crate) fn write(view: &View, objects: &[Box<dyn Object>], revision: Revision
     Ok(out)
 }
 
-/// Answers with what one node or pod uses.
+/// Responds with the resource usage of one node or pod.
 pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Reply, Status> {
     let view = view(on.kind, call)?;
     let snapshot = api.state(ReadAt::Latest).await?;
@@ -106,7 +106,7 @@ async fn of_node(api: &Api, name: &str, snapshot: &Snapshot) -> Result<Arc<Summa
     api.usage.of(&node).await.map_err(|error| Status::unavailable(error.to_string()))
 }
 
-/// In the words of `metrics-server`.
+/// The error for an object without metrics, worded as by `metrics-server`.
 fn unmeasured(on: &ObjectRef<'_>) -> Status {
     let resource = on.kind.kind.to_lowercase();
     let name =
@@ -126,7 +126,7 @@ fn pods(
     wanted.filter_map(|own| pod(own, snapshot))
 }
 
-/// `None` for a pod that is gone meanwhile, also if another has its name now.
+/// `None` if the pod has since been deleted, even if its name was reused.
 fn pod(stats: &PodStats, snapshot: &Snapshot) -> Option<Box<dyn Object>> {
     let (namespace, name) = (&stats.pod_ref.namespace, &stats.pod_ref.name);
     let entry = snapshot.get(&registry::kind_of::<Pod>().key(namespace, name))?;

@@ -14,17 +14,15 @@ use k8s_openapi::api::rbac::v1::{
     AggregationRule, ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject,
 };
 
-/// A caller, and what decides about it.
+/// A caller, and the authorizer that checks its permissions.
 #[derive(Clone, Copy)]
 pub(crate) struct Caller<'a> {
-    /// Who may do what.
     pub(crate) access: &'a Access,
-    /// Who asks.
     pub(crate) identity: &'a Identity,
 }
 
 impl Caller<'_> {
-    /// Writes into a new object who makes it, where it says so.
+    /// Records the caller as the requester of a new CertificateSigningRequest.
     fn sign(&self, object: &mut dyn Object) {
         if let Some(request) = object.get_mut::<CertificateSigningRequest>() {
             let Identity { user, groups, uid, extra } = self.identity.clone();
@@ -35,7 +33,8 @@ impl Caller<'_> {
         }
     }
 
-    /// May the caller `approve` or `sign` this certificate signing request? As upstream, these are rights on its signer.
+    /// Checks that the caller may `approve` or `sign` this CertificateSigningRequest. As upstream, these are
+    /// permissions on its signer.
     fn may_as_signer(&self, verb: &str, kind: &Kind, stored: &dyn Object) -> Result<(), Status> {
         let Some(request) = stored.get::<CertificateSigningRequest>() else { return Ok(()) };
         let signer = request.spec.signer_name.as_str();
@@ -59,7 +58,7 @@ impl Caller<'_> {
         }
     }
 
-    /// May the caller create this object in `namespace`? One that says who made it is told.
+    /// Checks that the caller may create this object in `namespace`, and records the requester in kinds that have one.
     pub(crate) fn may_create(
         &self,
         kind: &Kind,
@@ -97,7 +96,7 @@ impl Caller<'_> {
             .map_err(|why| Status::forbidden(kind, node, &why))
     }
 
-    /// May the caller change or delete this object, as it is stored?
+    /// Checks that the caller may change or delete this stored object.
     pub(crate) fn may_change(&self, kind: &Kind, stored: &dyn Object) -> Result<(), Status> {
         let (Some(node), Some(pod)) = (self.identity.node(), stored.get::<Pod>()) else { return Ok(()) };
         let bound = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
@@ -110,7 +109,7 @@ impl Caller<'_> {
         }
     }
 
-    /// May the caller make this of what is stored, through the path that writes `target`?
+    /// Checks that the caller may replace the stored object with this one, through the path that writes `target`.
     pub(crate) fn may_replace(
         &self,
         (kind, target): (&Kind, Target),
@@ -132,7 +131,7 @@ impl Caller<'_> {
         self.may_grant(kind, stored.namespace(), object, Some(stored))
     }
 
-    /// Whether the caller has all the rights that the object hands on, or a verb that allows handing on any.
+    /// Checks that the caller has all permissions that the object grants, or a verb that allows granting any.
     fn may_grant(
         &self,
         kind: &Kind,
@@ -141,7 +140,8 @@ impl Caller<'_> {
         stored: Option<&dyn Object>,
     ) -> Result<(), Status> {
         let Some(granted) = Granted::by(object) else { return Ok(()) };
-        // Labels count: by them a role becomes part of another. What is left is the garbage collector's.
+        // Labels matter, because they aggregate a role into another. The remaining metadata is for the garbage
+        // collector.
         let same = |stored: &dyn Object| {
             let (before, after) = (stored.meta(), object.meta());
             (&before.labels, &before.annotations) == (&after.labels, &after.annotations)
@@ -198,12 +198,13 @@ impl Caller<'_> {
     }
 }
 
-/// What became of a certificate signing request; `None` for all other objects.
+/// The status of a CertificateSigningRequest; `None` for other objects.
 fn outcome(object: &dyn Object) -> Option<&CertificateSigningRequestStatus> {
     object.get::<CertificateSigningRequest>()?.status.as_ref()
 }
 
-/// Labels of Kubernetes' own that a node may set on itself, besides those of [`OWN_DOMAINS`] (upstream's `KubeletLabels`).
+/// Kubernetes labels that a node may set on itself, in addition to those of [`OWN_DOMAINS`] (upstream's
+/// `KubeletLabels`).
 const OWN_LABELS: [&str; 10] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
@@ -218,7 +219,7 @@ const OWN_LABELS: [&str; 10] = [
 ];
 const OWN_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
-/// Whether only administrators set this label on a node: by such they fence nodes off, or give them a role.
+/// Whether only administrators may set this node label. Such labels isolate nodes or assign them a role.
 pub fn is_reserved_node_label(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return false };
     let is_under =
@@ -228,8 +229,8 @@ pub fn is_reserved_node_label(label: &str) -> bool {
         && !OWN_LABELS.contains(&label)
 }
 
-/// A node chooses neither its taints nor the labels that fence it off, or it could draw other's pods to itself; nor the labels of
-/// its pods, or it could draw other's traffic.
+/// A node may not change its taints or its reserved labels, which could attract other tenants' pods, nor its pods'
+/// labels, which could attract other pods' traffic.
 fn keeps_marks(
     node: &str,
     kind: &Kind,
@@ -253,7 +254,8 @@ fn keeps_marks(
     if before.map(restricted).unwrap_or_default() != restricted(after) {
         return refused("labels under kubernetes.io and k8s.io, except the well-known node labels");
     }
-    // By an owner that is not there it would have itself collected, and come back without its marks.
+    // With a nonexistent owner, a node could get itself garbage-collected and register again without its taints and
+    // labels.
     if before.and_then(|before| before.metadata.owner_references.as_ref())
         != after.metadata.owner_references.as_ref()
     {
@@ -268,10 +270,10 @@ fn keeps_marks(
     Ok(())
 }
 
-/// What an object hands on.
+/// The permissions that an object grants.
 #[derive(PartialEq)]
 enum Granted<'a> {
-    /// Rules that whoever is bound to the role gets.
+    /// Rules that the role's subjects receive.
     Rules { rules: &'a [PolicyRule], aggregation: Option<&'a AggregationRule> },
     /// A role, to the subjects of a binding.
     Role { role: &'a RoleRef, subjects: &'a [Subject] },

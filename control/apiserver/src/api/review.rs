@@ -23,7 +23,7 @@ use super::call::Call;
 use super::reply::Reply;
 use super::{Api, body, negotiate, subresource};
 
-/// Answers an object of a kind that is not stored.
+/// Handles the creation of an object whose kind is not stored.
 pub(crate) async fn answer(
     api: &Api,
     kind: &Kind,
@@ -93,7 +93,7 @@ fn reply<T: Serialize>(review: &T) -> Result<Reply, Status> {
     Ok(Reply::json(StatusCode::CREATED, json))
 }
 
-/// An identity as reviews tell it.
+/// An identity as reviews report it.
 pub(crate) fn user_info(identity: &Identity) -> UserInfo {
     UserInfo {
         username: Some(identity.user.clone()),
@@ -117,7 +117,7 @@ async fn of_token(api: &Api, spec: &TokenReviewSpec) -> Result<TokenReviewStatus
     })
 }
 
-/// What a review asks about.
+/// The attributes that an access review checks.
 fn asked<'a>(
     resource: Option<&'a Wanted>,
     path: Option<&'a NonResourceAttributes>,

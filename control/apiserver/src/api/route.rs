@@ -10,7 +10,7 @@ use percent_encoding::percent_decode_str;
 
 use super::query::Query;
 
-/// What a path names.
+/// The target of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Route {
     /// `/`
@@ -52,20 +52,20 @@ pub(crate) struct ResourcePath {
     pub(crate) name: Option<String>,
     /// Subresource.
     pub(crate) subresource: Option<String>,
-    /// What follows the subresource (`proxy` paths).
+    /// The segments after the subresource (`proxy` paths).
     pub(crate) rest: Vec<String>,
 }
 
-/// Longest path that is looked at; a longer one names nothing.
+/// Maximum path length; a longer path is not found.
 const PATH_BYTES_MAX: usize = 4096;
 
-/// Subresources of a Namespace itself; any other word after a namespace is a resource inside it.
+/// Subresources of a Namespace itself; any other segment after a namespace is a resource inside it.
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 /// The first position at which `proxy` can be a subresource: `/api/v1/nodes/<name>/proxy`.
 const FIRST_PROXY: usize = 4;
 
-/// Reads a path. A segment that is no UTF-8, or an empty one in the middle, names nothing.
+/// Parses a path. A segment with invalid UTF-8, or an empty one in the middle, makes the route unknown.
 pub(crate) fn parse(path: &str) -> Route {
     if path.len() > PATH_BYTES_MAX {
         return Route::Unknown;
@@ -88,8 +88,8 @@ pub(crate) fn parse(path: &str) -> Route {
     }
 }
 
-/// Says in today's way what some clients ask for in another: `…/watch/<resource>[/<name>]` is a watch, and an empty namespace stands
-/// for all.
+/// Normalizes legacy request forms: `…/watch/<resource>[/<name>]` is a watch, and an empty namespace means all
+/// namespaces.
 pub(crate) fn modernize(path: &mut String, query: &mut Query) {
     let slashes = match &**path {
         path if path.starts_with("/api/") => 3,
@@ -114,7 +114,7 @@ pub(crate) fn modernize(path: &mut String, query: &mut Query) {
     }
 }
 
-/// The decoded segments; a trailing slash is forgiven. What follows `proxy` below an object is not for us to read.
+/// The decoded segments; a trailing slash is ignored. Segments after an object's `proxy` are not validated.
 fn split(path: &str) -> Option<Vec<Cow<'_, str>>> {
     let path = path.strip_prefix('/')?;
     let path = path.strip_suffix('/').unwrap_or(path);
@@ -170,7 +170,7 @@ mod tests {
         }
     }
 
-    /// `group/version resource namespace name subresource`, with `-` for what is absent.
+    /// `group/version resource namespace name subresource`, with `-` for absent parts.
     fn shown(path: &str) -> String {
         let found = resource_of(path);
         let or_dash = |part: Option<String>| part.unwrap_or_else(|| "-".into());

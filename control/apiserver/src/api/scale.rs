@@ -16,7 +16,7 @@ use super::{Api, ObjectRef, apply, body, options};
 
 const SCALE: GroupKind<'static> = GroupKind { group: "autoscaling", kind: "Scale" };
 
-/// Answers with an object's scale.
+/// Responds with an object's scale.
 pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Reply, Status> {
     let snapshot = api.state(options::get(&call.query)?).await?;
     let entry = snapshot.get(&on.kind.key(on.namespace, on.name));
@@ -94,7 +94,7 @@ async fn write(
     reply(written.object.as_ref())
 }
 
-/// Refuses a scale below zero.
+/// Rejects a negative replica count.
 pub(crate) fn check_replicas(name: &str, replicas: i64) -> Result<(), Status> {
     if replicas >= 0 {
         return Ok(());

@@ -13,7 +13,7 @@ use isopod_storage::stored::{NODE_NAME, label_term, node_term};
 
 use super::query::Query;
 
-/// Longer selectors are refused unread.
+/// Longer selectors are rejected without parsing.
 const SELECTOR_BYTES_MAX: usize = 64 << 10;
 
 /// The selectors of a request.
@@ -26,7 +26,7 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    /// Reads the selectors; 400 when they are malformed or name a field the kind does not know.
+    /// Parses the selectors; 400 if they are malformed or name a field that the kind does not support.
     pub(crate) fn parse(kind: &Kind, query: &Query) -> Result<Selection, Status> {
         let text = |name: &str| match query.get(name).unwrap_or_default() {
             text if text.len() > SELECTOR_BYTES_MAX => {
@@ -41,12 +41,12 @@ impl Selection {
         Ok(Selection { labels, fields, node })
     }
 
-    /// Whether nothing is left out.
+    /// Whether all objects are selected.
     pub(crate) fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything()
     }
 
-    /// The keys among which all selected objects are.
+    /// A key range that contains all selected objects.
     pub(crate) fn range(&self, kind: &Arc<Kind>, namespace: Option<&str>) -> KeyRange {
         let namespace = namespace.or_else(|| self.fields.exact("metadata.namespace"));
         match (self.fields.exact("metadata.name"), namespace) {
@@ -56,7 +56,7 @@ impl Selection {
         }
     }
 
-    /// What the store's index says of all selected objects, if anything.
+    /// An index term that all selected objects have, if any.
     pub(crate) fn term(&self) -> Option<u64> {
         self.node.or_else(|| self.labels.sole_values().next().map(|(name, value)| label_term(name, value)))
     }
@@ -66,7 +66,7 @@ impl Selection {
         self.labels.matches(object.meta().labels.as_ref()) && self.fields.matches(object)
     }
 
-    /// Whether this object is selected; `decode` is asked only if the stored text does not tell.
+    /// Whether this object is selected; `decode` is called only if the stored JSON is not enough to decide.
     pub(crate) fn matches<O: AsRef<dyn Object>>(
         &self,
         entry: &Entry,
@@ -75,7 +75,7 @@ impl Selection {
         if !self.labels.is_everything() {
             let mut labels = Vec::new();
             resource::visit_labels(&entry.value, |name, value| labels.push((name, value)));
-            // They are stored in this order.
+            // Labels are stored sorted by key.
             let value_of =
                 |key: &str| Some(labels[labels.binary_search_by_key(&key, |(name, _)| name).ok()?].1);
             if !self.labels.matches_by(value_of) {

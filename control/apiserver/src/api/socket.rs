@@ -27,21 +27,21 @@ use tokio_util::task::TaskTracker;
 use super::call::Call;
 use super::reply::{Content, JSON, Reply, TEXT};
 
-/// WebSockets open at once on one member; each costs some tens of kilobytes.
+/// Maximum open WebSockets per member; each uses some tens of kilobytes.
 const SOCKETS_MAX: usize = 1024;
-/// Clients have nothing to say but pings and goodbye.
+/// Maximum size of incoming messages: clients send only ping and close frames.
 const HEARD_BYTES_MAX: usize = 4 << 10;
-/// How long a client may take nothing of what it is sent.
+/// Timeout for a client that stops reading.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a client may take to answer a goodbye.
+/// Timeout for the client's reply to a close frame.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a client's protocols begin that carry its token.
+/// Prefix of the subprotocol that contains the client's token.
 const TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
 
-/// The WebSockets that are open now.
+/// The open WebSockets.
 pub(crate) struct Sockets {
     room: Arc<Semaphore>,
     tasks: TaskTracker,
@@ -49,12 +49,13 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    /// None yet; all end with `shutdown`.
+    /// All sockets close on `shutdown`.
     pub(crate) fn new(shutdown: CancellationToken) -> Sockets {
         Sockets { room: Arc::new(Semaphore::new(SOCKETS_MAX)), tasks: TaskTracker::new(), shutdown }
     }
 
-    /// The same answer, over a WebSocket if the client asks for one and there is a stream to be read.
+    /// Sends the reply over a WebSocket if the client requests one and the reply is a stream; else returns it
+    /// unchanged.
     pub(crate) fn carry(&self, call: &mut Call, reply: Reply) -> Result<Reply, Status> {
         let (Content::Live(_), Some(accept)) = (&reply.content, accept_key(call)) else { return Ok(reply) };
         let Some(upgrade) = call.upgrade.take() else { return Ok(reply) };
@@ -97,19 +98,19 @@ impl Sockets {
 
 type Stream = BoxStream<'static, Result<Bytes, BoxError>>;
 
-/// What becomes a message.
+/// How the stream is split into messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Framing {
     /// Each line, as text.
     Lines,
-    /// Bytes as they come.
+    /// Raw chunks.
     Binary,
-    /// Bytes as they come, in base64.
+    /// Chunks in base64.
     Base64,
 }
 
 impl Framing {
-    /// The messages that carry a piece of the stream. Lines come whole.
+    /// The messages for one piece of the stream. Pieces contain whole lines.
     fn messages(self, piece: Bytes) -> Vec<Message> {
         match self {
             Framing::Binary => vec![Message::Binary(piece)],
@@ -129,12 +130,12 @@ where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
 {
     loop {
-        // Cancel-safe: both streams keep what they have not handed out.
+        // Cancel-safe: both streams retain items that they have not yielded.
         tokio::select! {
             heard = socket.next() => match heard {
                 None | Some(Err(Error::ConnectionClosed | Error::AlreadyClosed)) => return Ok(()),
                 Some(Err(error)) => return Err(error.into()),
-                // Pings and goodbyes are answered below us, once more is sent.
+                // The WebSocket library replies to ping and close frames on the next flush.
                 Some(Ok(_)) => tokio::time::timeout(SEND_TIMEOUT, socket.flush()).await??,
             },
             piece = stream.next() => match piece {
@@ -150,7 +151,8 @@ where
                 }
                 None => {
                     tokio::time::timeout(SEND_TIMEOUT, socket.close(None)).await??;
-                    // A connection that ends before the client has answered looks to it like a failure.
+                    // Closing the connection before the client's close frame arrives would look like a failure to the
+                    // client.
                     let answered = async { while let Some(Ok(_)) = socket.next().await {} };
                     return Ok(tokio::time::timeout(GOODBYE_TIMEOUT, answered).await?);
                 }
@@ -159,7 +161,7 @@ where
     }
 }
 
-/// The answer to the client's key, if it asks for a WebSocket.
+/// The `Sec-WebSocket-Accept` value, if the client requests a WebSocket.
 fn accept_key(call: &Call) -> Option<HeaderValue> {
     let has = |name, word: &str| {
         let words = call.header(name).unwrap_or_default();
@@ -173,10 +175,10 @@ fn accept_key(call: &Call) -> Option<HeaderValue> {
     HeaderValue::from_str(&derive_accept_key(key.as_bytes())).ok()
 }
 
-/// How the stream is sent, and which of the client's protocols that is.
+/// Negotiates the framing, and the subprotocol among those that the client offers.
 fn agree(content_type: &HeaderValue, headers: &HeaderMap) -> Result<(Framing, Option<HeaderValue>), Status> {
     let offered = protocols(headers);
-    // Events are text under whatever name.
+    // Watch events are text, whatever the subprotocol.
     let agreed = if *content_type == JSON {
         offered.first().map(|first| (Framing::Lines, *first)).or(Some((Framing::Lines, "")))
     } else if offered.is_empty() {
@@ -196,13 +198,13 @@ fn agree(content_type: &HeaderValue, headers: &HeaderMap) -> Result<(Framing, Op
     Ok((framing, HeaderValue::from_str(protocol).ok().filter(|protocol| !protocol.is_empty())))
 }
 
-/// The protocols that a client offers.
+/// The subprotocols that a client offers.
 fn protocols(headers: &HeaderMap) -> Vec<&str> {
     let lists = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|list| list.to_str().ok());
     lists.flat_map(|list| list.split(',')).map(str::trim).filter(|own| !own.is_empty()).collect()
 }
 
-/// Makes of the token among a client's protocols the header that it stands for.
+/// Moves a bearer token from the client's subprotocols to the `Authorization` header.
 pub(crate) fn take_token(headers: &mut HeaderMap) -> Result<(), Status> {
     if !headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL) || headers.contains_key(header::AUTHORIZATION) {
         return Ok(());
@@ -212,7 +214,7 @@ pub(crate) fn take_token(headers: &mut HeaderMap) -> Result<(), Status> {
     let Some(token) = tokens.first().and_then(|own| own.strip_prefix(TOKEN)) else { return Ok(()) };
     let token = URL_SAFE_NO_PAD.decode(token.trim_end_matches('=')).ok();
     let value = token.and_then(|token| HeaderValue::from_bytes(&[b"Bearer ", &*token].concat()).ok());
-    // The token must not be answered as the protocol that was agreed on.
+    // The token must not be echoed as the negotiated subprotocol.
     let rest = HeaderValue::from_str(&others.join(", ")).ok().filter(|rest| !rest.is_empty());
     let (Some(mut value), Some(rest), 1) = (value, rest, tokens.len()) else {
         return Err(Status::bad_request(format!(

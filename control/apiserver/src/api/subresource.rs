@@ -15,7 +15,7 @@ use super::{
     Api, ObjectRef, admission, body, connect, delete, log, patch, proxy, read, scale, token, update,
 };
 
-/// Answers a request for a declared subresource; others are unknown paths.
+/// Handles a request for a declared subresource; others are unknown paths.
 pub(crate) async fn answer(
     api: &Api,
     on: &ObjectRef<'_>,
@@ -57,7 +57,7 @@ pub(crate) async fn answer(
 async fn evict(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Result<Reply, Status> {
     let eviction: Option<serde_json::Value> = body::other_as::<Eviction, _>(call).await?;
     let mut eviction = eviction.ok_or_else(|| Status::bad_request("the body must be an Eviction"))?;
-    // Older drain tools send the same under its earlier name, and upstream takes it.
+    // Older drain tools send the same body as `policy/v1beta1`, which upstream accepts.
     if eviction["apiVersion"] == "policy/v1beta1" {
         eviction["apiVersion"] = "policy/v1".into();
     }
@@ -75,7 +75,7 @@ async fn evict(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Result<Reply, 
     Ok(Reply::json(StatusCode::CREATED, status::success(&**on.kind, on.name, uid)))
 }
 
-/// The scheduler's decision about a pod, which the path may name or leave to the body.
+/// Binds a pod to a node. The pod is named by the path or by the body.
 pub(crate) async fn bind(
     api: &Api,
     namespace: &str,

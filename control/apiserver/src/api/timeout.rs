@@ -6,10 +6,11 @@ use isopod_spec::apiextensions::duration_nanos;
 
 use super::query::Query;
 
-/// How long one request may take, unless it asks for less: upstream's bound.
+/// Maximum duration of a request, as upstream. A request may set a shorter one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `timeout` of the query as Go writes durations (`32s`, `1m30s`, `1.5s`, `500ms`); what is none, or too long, is ignored.
+/// The `timeout` query parameter as a Go duration (`32s`, `1m30s`, `1.5s`, `500ms`). Invalid or excessive values are
+/// ignored.
 pub(crate) fn time_allowed(query: &Query) -> Duration {
     let asked = query.text("timeout").and_then(duration_nanos).filter(|nanos| *nanos > 0);
     asked.map_or(REQUEST_TIMEOUT, |nanos| Duration::from_nanos(nanos.unsigned_abs()).min(REQUEST_TIMEOUT))

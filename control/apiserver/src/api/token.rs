@@ -24,16 +24,16 @@ use super::reply::Reply;
 use super::{Api, ObjectRef, admission, body};
 
 const TOKEN_REQUEST: GroupKind<'static> = GroupKind { group: "authentication.k8s.io", kind: "TokenRequest" };
-/// How long a token lives that does not say.
+/// The token lifetime if the request specifies none.
 const DEFAULT_SECONDS: i64 = 3600;
 const SECONDS_MIN: i64 = 600;
 const SECONDS_MAX: i64 = 1 << 32;
-/// What pods ask for. Programs that read their token once and never again must not fail after an hour, so such a token
-/// really lives for a year, as upstream's.
+/// The lifetime that pods request. As upstream, such a token is really valid for a year, so that programs that read
+/// their token only once do not fail after an hour.
 const POD_SECONDS: i64 = 3607;
 const POD_REAL_SECONDS: i64 = 365 * 24 * 3600;
 
-/// Makes a token.
+/// Issues a token.
 pub(crate) async fn create(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Result<Reply, Status> {
     let commit = call.commit()?;
     let request: Option<TokenRequest> = body::other(call).await?;
@@ -107,7 +107,7 @@ fn reference<T: Resource>(object: &T) -> Reference {
     Reference { name: meta.name.clone().unwrap_or_default(), uid: meta.uid.clone().unwrap_or_default() }
 }
 
-/// What the token is bound to: the account, and the object that the request names.
+/// The objects that the token is bound to: the account, and the object that the request names.
 fn bound(
     state: &Snapshot,
     on: &ObjectRef<'_>,

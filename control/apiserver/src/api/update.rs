@@ -9,7 +9,7 @@ use super::create::{view, written_reply};
 use super::reply::Reply;
 use super::{Api, ObjectRef, apply, body};
 
-/// Replaces what `target` names by what the body holds.
+/// Replaces the `target` part of an object with the body.
 pub(crate) async fn update(
     api: &Api,
     on: &ObjectRef<'_>,

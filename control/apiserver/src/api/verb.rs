@@ -6,7 +6,7 @@ use super::call::Call;
 use super::route::ResourcePath;
 use crate::fairness::RequestClass;
 
-/// What a request does, in the words of RBAC.
+/// A request's RBAC verb.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verb {
     Get,
@@ -20,7 +20,7 @@ pub(crate) enum Verb {
 }
 
 impl Verb {
-    /// The verb of a request; `None` when its method means nothing here.
+    /// The verb of a request; `None` if its method is unsupported.
     pub(crate) fn of(path: &ResourcePath, call: &Call) -> Option<Verb> {
         Some(match (&call.method, &path.name) {
             (&Method::GET | &Method::HEAD, Some(_)) => Verb::Get,
@@ -36,7 +36,7 @@ impl Verb {
         })
     }
 
-    /// Which share of the load a request takes.
+    /// The request's class for fair queuing.
     pub(crate) fn share(self) -> RequestClass {
         match self {
             Verb::Get | Verb::List | Verb::Watch => RequestClass::Read,
@@ -46,7 +46,7 @@ impl Verb {
         }
     }
 
-    /// The word that metrics have for it.
+    /// The verb's label in metrics.
     pub(crate) fn metric_word(self) -> &'static str {
         match self {
             Verb::Get => "GET",
@@ -60,7 +60,7 @@ impl Verb {
         }
     }
 
-    /// The word of RBAC and discovery.
+    /// The verb's name in RBAC and discovery.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Verb::Get => "get",

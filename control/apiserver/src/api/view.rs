@@ -21,18 +21,18 @@ pub(crate) struct View {
     include: IncludeObject,
 }
 
-/// A stored object to be shown.
+/// A stored object to be rendered.
 #[derive(Clone, Copy)]
 pub(crate) struct Item<'a> {
     /// Its stored form.
     pub(crate) value: &'a [u8],
     /// Its revision; absent for an object that a dry run would have created.
     pub(crate) revision: Option<Revision>,
-    /// The same, if somebody has decoded it already.
+    /// The decoded object, if already available.
     pub(crate) object: Option<&'a dyn Object>,
 }
 
-/// What stands at the head of a list besides its items.
+/// The metadata of a list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ListHead {
     /// Revision of the listed state.
@@ -49,17 +49,15 @@ impl View {
         View { kind, form, include }
     }
 
-    /// The kind shown.
     pub(crate) fn kind(&self) -> &Arc<Kind> {
         &self.kind
     }
 
-    /// The form in which they are shown.
     pub(crate) fn form(&self) -> Form {
         self.form
     }
 
-    /// One object as a whole answer. `revision` is absent for an object that a dry run would have created.
+    /// Renders one object as a whole response. `revision` is absent for an object that a dry run would have created.
     pub(crate) fn single(&self, value: &[u8], revision: Option<Revision>) -> Result<Vec<u8>, Status> {
         let mut out = Vec::with_capacity(value.len() + 256);
         let item = Item { value, revision, object: None };
@@ -97,7 +95,7 @@ impl View {
         out.extend_from_slice(b"]}\n");
     }
 
-    /// Whether showing an object takes more than its bytes.
+    /// Whether rendering needs the decoded object.
     pub(crate) fn needs_object(&self) -> bool {
         matches!(self.form, Form::Table(_))
     }
@@ -121,7 +119,7 @@ impl View {
         Ok(())
     }
 
-    /// Appends one object that stands alone: an answer, or the object of a watch event.
+    /// Appends a standalone object: a response, or the object of a watch event.
     pub(crate) fn write_single(
         &self,
         out: &mut Vec<u8>,
@@ -214,16 +212,16 @@ impl View {
 /// Whether a Table repeats its columns: later events of a watch need not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Columns {
-    /// They are written.
+    /// Include the column definitions.
     Shown,
-    /// The client has them.
+    /// Omit them; the client already has them.
     Known,
 }
 
-/// What a bookmark says.
+/// The meaning of a bookmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bookmark {
-    /// The watch has come this far.
+    /// The watch has reached this revision.
     Progress,
     /// The initial state is complete.
     InitialEventsEnd,

@@ -37,10 +37,10 @@ use crate::fairness::Quota;
 
 /// The initial state is sent in chunks of about this size.
 const CHUNK_BYTES: usize = 64 << 10;
-/// How often a watch looks whether its caller has taken some of the too much that waits for it.
+/// How often a watch rechecks whether its caller is still far over the byte quota.
 const OVERDRAWN_REST: Duration = Duration::from_millis(50);
-/// How long a watch lives when the client does not say: upstream's half to a full hour, spread so that clients
-/// do not all come back at once.
+/// Watch duration if the client specifies none: upstream's 30 to 60 minutes, spread so that clients do not all
+/// reconnect at once.
 const LIFETIME_SECONDS: std::ops::Range<u64> = 1800..3600;
 
 /// Watches the objects of a namespace, or of all of them.
@@ -120,13 +120,14 @@ pub(crate) async fn watch(
     Ok(Reply::of(StatusCode::OK, JSON, Content::Live(events.boxed())))
 }
 
-/// How long a watch lives: as long as the client asked, or else as long as `seed` chooses.
+/// The duration of a watch: the requested one, or else one derived from `seed`.
 fn lifetime(asked: Option<Duration>, seed: u64) -> Duration {
     let spread = LIFETIME_SECONDS.end - LIFETIME_SECONDS.start;
     asked.unwrap_or(Duration::from_secs(LIFETIME_SECONDS.start + seed % spread))
 }
 
-/// A watch that cannot begin: one ERROR event, which every client understands, as after the beginning.
+/// The response for a watch that cannot start: a single ERROR event, as for a running watch, which every client
+/// handles.
 fn ended_already(end: WatchEnd) -> Result<Reply, Status> {
     match error_frame(end) {
         Some(frame) => {
@@ -137,7 +138,7 @@ fn ended_already(end: WatchEnd) -> Result<Reply, Status> {
     }
 }
 
-/// The last frame of a watch that lost its place; `None` when the client should simply come again.
+/// The last frame of a watch that lost its position; `None` if the client should simply reconnect.
 fn error_frame(end: WatchEnd) -> Option<Vec<u8>> {
     let WatchEnd::Compacted { from, oldest } = end else { return None };
     let status = Status::too_old_resource_version(from.0, oldest.0);
@@ -159,9 +160,10 @@ struct ActiveWatch {
     /// Revision of the bookmark that closes the initial state.
     initial_events_end: Option<Revision>,
     events: Watch,
-    /// How often a client that takes bookmarks learns how far the watch has come.
+    /// The bookmark interval, if the client accepts bookmarks.
     bookmark_every: Option<Duration>,
-    /// The end, and the next bookmark. In this set they are looked at only when they have rung, and not for each event.
+    /// Timers for the end of the watch and the next bookmark. In this set they are polled only when woken, not for each
+    /// event.
     alarms: FuturesUnordered<BoxFuture<'static, Wakeup>>,
     columns: Columns,
     recent: Arc<EventCache>,
@@ -170,7 +172,7 @@ struct ActiveWatch {
     _open: Open,
 }
 
-/// What is sent at a time. A frame that comes alone is handed on as it is, the same to all watchers.
+/// One unit of output. A single frame is passed on without copying, shared by all watchers.
 #[derive(Default)]
 struct Chunk {
     frame: Bytes,
@@ -190,7 +192,7 @@ impl Chunk {
         }
     }
 
-    /// Everything so far, to be written on.
+    /// The content so far, as a writable buffer.
     fn buffer(&mut self) -> &mut Vec<u8> {
         self.rest.extend_from_slice(&std::mem::take(&mut self.frame));
         &mut self.rest
@@ -203,11 +205,11 @@ impl From<Chunk> for Bytes {
     }
 }
 
-/// What a watcher waits for.
+/// The reason that a watcher woke up.
 enum Wakeup {
     Events(Result<Vec<Arc<Event>>, WatchEnd>),
     Bookmark,
-    /// The definition of its kind was replaced, or is gone.
+    /// The kind's CRD was replaced or deleted.
     Outdated,
     End,
 }
@@ -279,7 +281,7 @@ impl ActiveWatch {
         self.definition.as_mut().is_some_and(Definition::is_replaced)
     }
 
-    /// Ends once the events are sent that are there already: a kind that is gone was emptied before.
+    /// Sends the pending events, then ends: a deleted kind's objects were deleted before it.
     async fn take_last(&mut self, chunk: &mut Chunk) -> Result<(), Status> {
         let waiting = tokio::task::unconstrained(self.events.next()).now_or_never();
         match waiting {
@@ -294,7 +296,7 @@ impl ActiveWatch {
         }
     }
 
-    /// Waits while far more is held for the caller than may be.
+    /// Waits while the caller is far over its byte quota.
     async fn await_room(&mut self) {
         while self.quota.as_ref().is_some_and(|quota| quota.is_overdrawn()) {
             sleep(OVERDRAWN_REST).await;
@@ -303,7 +305,7 @@ impl ActiveWatch {
 
     /// Waits for the next thing to do.
     async fn wake(&mut self) -> Wakeup {
-        // Cancel-safe: a store's watch hands out nothing before it returns, and the set keeps what has not rung.
+        // Cancel-safe: the store's watch consumes nothing before it returns, and the set retains pending timers.
         tokio::select! {
             events = self.events.next() => Wakeup::Events(events),
             Some(alarm) = self.alarms.next() => alarm,
@@ -347,7 +349,8 @@ impl ActiveWatch {
         Ok(())
     }
 
-    /// Adds one change as this watcher sees it: what enters its selection is ADDED, what leaves it DELETED.
+    /// Adds one change as this watcher sees it: an object that enters the selection is ADDED, one that leaves it
+    /// DELETED.
     fn push_event(&mut self, chunk: &mut Chunk, event: &Event) -> Result<(), Status> {
         let Self { view, selection, recent, columns, .. } = self;
         let decode = |entry: &Entry| recent.object(view.kind(), &event.key, entry);
@@ -366,7 +369,7 @@ impl ActiveWatch {
         let item = Item { value: &entry.value, revision: Some(event.revision), object: None };
         self.sent.inc();
         if view.needs_object() {
-            // Its columns are sent once, and ages pass.
+            // Table frames are not cached: columns are sent only once, and ages change.
             let object = decode(entry)?;
             let item = Item { object: Some(&*object), ..item };
             return write_frame(view, columns, chunk.buffer(), name, item, Timestamp::now());
@@ -386,7 +389,7 @@ impl ActiveWatch {
     }
 }
 
-/// Writes one event. A table's columns go with the first.
+/// Writes one event. A Table's columns are included in the first.
 fn write_frame(
     view: &View,
     columns: &mut Columns,

@@ -8,13 +8,13 @@ use serde_json::Value;
 
 use super::reply::{Content, JSON, Reply};
 
-/// `Content-Type` of what is written here.
+/// `Content-Type` of YAML responses.
 const YAML: HeaderValue = HeaderValue::from_static("application/yaml");
 
-/// A document is written as a whole, and takes a multiple of its size meanwhile: longer ones are for programs.
+/// Maximum size of JSON that is converted. Conversion buffers the whole document and needs a multiple of its size.
 const JSON_BYTES_MAX: usize = 8 << 20;
 
-/// The same answer in YAML. What is no JSON document (text, events as they come) stays as it is.
+/// Converts a reply to YAML. Anything but a JSON document (text, event streams) is unchanged.
 pub(crate) async fn written(mut reply: Reply) -> Result<Reply, Status> {
     if reply.content_type != JSON {
         return Ok(reply);

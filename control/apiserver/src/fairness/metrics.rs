@@ -16,7 +16,7 @@ use prometheus_client::registry::Unit;
 use super::pool::{Pool, PoolStats};
 use super::{Fairness, Level};
 
-/// Collects what pools and accounts hold.
+/// Collects the metrics of pools and quotas.
 #[derive(Debug)]
 pub(crate) struct FlowControl(pub(crate) Arc<Fairness>);
 

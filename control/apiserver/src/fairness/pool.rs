@@ -8,45 +8,45 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Bounds of the buckets of waiting times, in seconds: upstream's, below the longest wait.
+/// Bounds of the wait time buckets, in seconds: upstream's, up to the queue timeout.
 const WAITS: [f64; 8] = [0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0];
 
 /// The seats of one level for one kind of request.
 pub(super) struct Pool {
     seats: usize,
     waiting_max: usize,
-    /// Never held while anything waits or can panic.
+    /// Never held across an await or code that can panic.
     state: Mutex<State>,
     waits: Histogram,
 }
 
-/// Where everybody is.
+/// Free seats and queues.
 #[derive(Default)]
 struct State {
-    /// Seats that nobody has. While there is one, nobody waits.
+    /// Free seats. While there is one, no request waits.
     free: usize,
-    /// Requests in all queues, among them some whose clients have gone.
+    /// Requests in all queues, including cancelled ones.
     waiting: usize,
     queues: HashMap<u64, VecDeque<oneshot::Sender<Seat>>>,
-    /// The callers who have a queue; the first one's turn is next.
+    /// The callers that have a queue, in round-robin order.
     turns: VecDeque<u64>,
     counts: Counts,
 }
 
-/// What has happened so far.
+/// Cumulative counters.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Counts {
     /// Requests that got a seat.
     pub(super) dispatched: u64,
-    /// Requests turned away because the queues were full.
+    /// Requests rejected because the queues were full.
     pub(super) full: u64,
-    /// Requests turned away after a long wait.
+    /// Requests rejected after the queue timeout.
     pub(super) timed_out: u64,
-    /// Requests of callers for whom too many bytes were held.
+    /// Requests rejected because the caller was over its byte quota.
     pub(super) memory: u64,
 }
 
-/// How it is now.
+/// A snapshot of a pool's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PoolStats {
     pub(super) seats: usize,
@@ -58,16 +58,16 @@ pub(super) struct PoolStats {
 /// Why a request got no seat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rejected {
-    /// As many wait as may.
+    /// The queues are full.
     Full,
-    /// It waited for too long.
+    /// The queue timeout expired.
     TimedOut,
-    /// Too many bytes are held for the caller.
+    /// The caller is over its byte quota.
     Memory,
 }
 
 impl Rejected {
-    /// The reason for whoever is turned away.
+    /// The reason reported to the client.
     pub(super) fn words(self) -> &'static str {
         match self {
             Rejected::Full => "the queue is full",
@@ -77,10 +77,10 @@ impl Rejected {
     }
 }
 
-/// The right to be worked on. Dropping it gives it to the next in turn.
+/// A permit to execute one request. Dropping it passes it to the next waiter.
 #[derive(Debug)]
 pub(super) struct Seat {
-    /// `None` once it was given on.
+    /// `None` once it was released.
     pool: Option<Arc<Pool>>,
 }
 
@@ -104,13 +104,13 @@ enum Entered {
 }
 
 impl Pool {
-    /// So many seats, and at most so many who wait.
+    /// A pool of `seats` seats with at most `waiting_max` queued requests.
     pub(super) fn new(seats: usize, waiting_max: usize) -> Pool {
         let state = Mutex::new(State { free: seats, ..State::default() });
         Pool { seats, waiting_max, state, waits: Histogram::new(WAITS) }
     }
 
-    /// A seat for a caller, at once or after a while.
+    /// Acquires a seat for a caller, waiting in its queue if necessary.
     pub(super) async fn seat(self: &Arc<Pool>, caller: u64, patience: Duration) -> Result<Seat, Rejected> {
         let turn = match self.enter(caller) {
             Ok(Entered::Seated(seat)) => return Ok(seat),
@@ -121,10 +121,10 @@ impl Pool {
             }
         };
         let began = Instant::now();
-        // Cancel-safe: a seat that came and was not taken is dropped with the channel, and so given on.
+        // Cancel-safe: a seat that was sent but not received is dropped with the channel, which releases it.
         let seat = match tokio::time::timeout(patience, turn).await {
             Ok(Ok(seat)) => Ok(seat),
-            // Its place was needed for a caller who has fewer.
+            // Evicted from the queue in favour of a caller with fewer queued requests.
             Ok(Err(_)) => Err(Rejected::Full),
             Err(_) => Err(Rejected::TimedOut),
         };
@@ -132,7 +132,7 @@ impl Pool {
         seat.inspect_err(|why| self.reject(*why))
     }
 
-    /// Counts a request that was turned away.
+    /// Counts a rejected request.
     pub(super) fn reject(&self, why: Rejected) {
         let counts = &mut self.lock().counts;
         match why {
@@ -142,7 +142,6 @@ impl Pool {
         }
     }
 
-    /// How it is now.
     pub(super) fn picture(&self) -> PoolStats {
         let state = self.lock();
         PoolStats {
@@ -153,7 +152,7 @@ impl Pool {
         }
     }
 
-    /// How long those waited who had to.
+    /// The wait times of requests that were queued.
     pub(super) fn waits(&self) -> &Histogram {
         &self.waits
     }
@@ -173,7 +172,7 @@ impl Pool {
         Ok(Entered::Queued(turn))
     }
 
-    /// Gives a seat that became free to the next who still waits.
+    /// Passes a released seat to the next request that still waits.
     fn release(self: Arc<Pool>) {
         loop {
             let next = {
@@ -186,7 +185,8 @@ impl Pool {
                 next
             };
             let Some(next) = next else { return };
-            // Outside the lock: when its client goes at this moment, the seat comes back here.
+            // Outside the lock: if the request is cancelled at this moment, the seat is released again through this
+            // function.
             match next.send(Seat { pool: Some(Arc::clone(&self)) }) {
                 Ok(()) => return,
                 Err(mut seat) => {
@@ -212,7 +212,7 @@ impl State {
         self.waiting += 1;
     }
 
-    /// The first in the queue of the caller whose turn it is.
+    /// The head of the next queue in round-robin order.
     fn next(&mut self) -> Option<oneshot::Sender<Seat>> {
         loop {
             let caller = self.turns.pop_front()?;
@@ -230,7 +230,8 @@ impl State {
         }
     }
 
-    /// Makes room for one more of `caller`: those who have gone leave, else the last of whoever has most waiting.
+    /// Frees a queue slot for `caller`: removes cancelled requests, or else evicts the last request of the longest
+    /// queue.
     fn make_room(&mut self, caller: u64) -> Result<(), Rejected> {
         let before = self.waiting;
         for queue in self.queues.values_mut() {
@@ -246,7 +247,7 @@ impl State {
         let own = self.queues.get(&caller).map_or(0, VecDeque::len);
         let longest = self.queues.values_mut().max_by_key(|queue| queue.len());
         match longest {
-            // A queue that is longer by two has another one left after it gave one up.
+            // A queue that is longer by two is still non-empty after the eviction.
             Some(longest) if longest.len() >= own + 2 => {
                 drop(longest.pop_back());
                 self.waiting -= 1;

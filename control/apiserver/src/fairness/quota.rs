@@ -10,22 +10,22 @@ use bytes::Bytes;
 
 use super::Level;
 
-/// Accounts that are kept although nothing is held on them, so that a caller who comes again costs no allocation.
+/// Idle quotas are cached up to this number, so that a returning caller needs no allocation.
 const IDLE_QUOTAS_MAX: usize = 4096;
 
-/// Answers below this are not counted one by one: they are as small as what a connection costs anyway.
+/// Smaller responses are not counted: their size is within the overhead of a connection.
 const COUNTED_BYTES_MIN: usize = 512;
 
-/// How much may be held.
+/// Quota limits.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
     /// Bytes of all callers.
     pub(super) bytes: usize,
     /// Bytes of one caller.
     pub(super) bytes_of_one: usize,
-    /// Requests that last, of all callers.
+    /// Long-running requests of all callers.
     pub(super) long_running: usize,
-    /// Requests that last, of one caller.
+    /// Long-running requests of one caller.
     pub(super) lasting_of_one: usize,
 }
 
@@ -35,21 +35,21 @@ impl Default for Bounds {
     }
 }
 
-/// What is held in all.
+/// Usage summed over all callers.
 struct Totals {
     bounds: Bounds,
     bytes: AtomicUsize,
-    /// Of these, what counts against others: no more of each caller than its bound, since answers are held whatever the bounds. Of
-    /// callers without a reserve, then of those with one.
-    /// Signed, since a thread may take off what another has yet to add.
+    /// The bytes that count against other callers: each caller's usage capped at its limit, since responses are
+    /// buffered regardless of limits. Index 0 is for callers without access to the reserve, 1 for those with it.
+    /// Signed, since one thread may subtract bytes that another has yet to add.
     within_bounds: [AtomicIsize; 2],
     long_running: AtomicUsize,
 }
 
-/// The accounts of all callers.
+/// The quotas of all callers.
 pub(super) struct Quotas {
     hasher: RandomState,
-    /// Never held while anything waits or can panic.
+    /// Never held across an await or code that can panic.
     all: Mutex<HashMap<u64, Arc<Quota>>>,
     sums: Arc<Totals>,
 }
@@ -65,7 +65,7 @@ impl Quotas {
         Quotas { hasher: RandomState::new(), all: Mutex::default(), sums: Arc::new(sums) }
     }
 
-    /// The account of a user.
+    /// The quota of a user.
     pub(super) fn of(&self, user: &str, level: Level) -> Arc<Quota> {
         let key = self.hasher.hash_one((user, level));
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
@@ -86,13 +86,13 @@ impl Quotas {
         quota
     }
 
-    /// Bytes and lasting requests that are held.
+    /// Total buffered bytes and long-running requests.
     pub(super) fn held(&self) -> (usize, usize) {
         (self.sums.bytes.load(Ordering::Relaxed), self.sums.long_running.load(Ordering::Relaxed))
     }
 }
 
-/// What is held for one caller.
+/// One caller's usage.
 pub(crate) struct Quota {
     key: u64,
     level: Level,
@@ -108,17 +108,16 @@ impl std::fmt::Debug for Quota {
 }
 
 impl Quota {
-    /// Tells callers apart.
+    /// Identifies the caller.
     pub(super) fn key(&self) -> u64 {
         self.key
     }
 
-    /// The caller's level.
     pub(super) fn level(&self) -> Level {
         self.level
     }
 
-    /// Whether more may be held for the caller.
+    /// Whether more bytes may be buffered for the caller.
     pub(crate) fn has_room(&self) -> bool {
         let bounds = &self.sums.bounds;
         let load = |sum: &AtomicIsize| usize::try_from(sum.load(Ordering::Relaxed)).unwrap_or(0);
@@ -127,12 +126,12 @@ impl Quota {
             && common.min(common_part(bounds.bytes)) + reserved < self.part(bounds.bytes)
     }
 
-    /// Whether so much more than its bound is held for the caller that what lasts should send no more until some is taken.
+    /// Whether the caller's usage is at least twice its limit, so that streams should pause until it reads.
     pub(crate) fn is_overdrawn(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) >= 2 * self.sums.bounds.bytes_of_one
     }
 
-    /// Holds so many bytes, whatever the bounds: they are there already.
+    /// Charges bytes that are already allocated, regardless of limits.
     pub(crate) fn hold(self: &Arc<Quota>, bytes: usize) -> Reservation {
         self.add(bytes);
         Reservation { quota: Arc::clone(self), bytes }
@@ -150,7 +149,7 @@ impl Quota {
         self.sum().fetch_sub(self.within_bound(after, bytes), Ordering::Relaxed);
     }
 
-    /// How many of the `bytes` that lie above `below` are within the bound of one caller.
+    /// How many of `bytes`, added to a usage of `below`, are within the per-caller limit.
     fn within_bound(&self, below: usize, bytes: usize) -> isize {
         self.sums.bounds.bytes_of_one.saturating_sub(below).min(bytes).cast_signed()
     }
@@ -159,7 +158,7 @@ impl Quota {
         &self.sums.within_bounds[usize::from(self.level.has_reserve())]
     }
 
-    /// Counts an answer until it was taken, or is dropped.
+    /// Charges a response until it is sent or dropped.
     pub(crate) fn counted(self: &Arc<Quota>, bytes: Bytes) -> Bytes {
         if bytes.len() < COUNTED_BYTES_MIN {
             return bytes;
@@ -168,7 +167,7 @@ impl Quota {
         Bytes::from_owner(Counted { bytes, _held: held })
     }
 
-    /// Counts a request that lasts until the guard is dropped; `None` when there are as many as may be.
+    /// Counts a long-running request until the guard is dropped; `None` if a limit is reached.
     pub(crate) fn long_running(self: &Arc<Quota>) -> Option<LongRunning> {
         let bounds = &self.sums.bounds;
         let own = self.long_running.fetch_add(1, Ordering::Relaxed);
@@ -177,18 +176,18 @@ impl Quota {
         (own < bounds.lasting_of_one && all < self.part(bounds.long_running)).then_some(counted)
     }
 
-    /// What callers of this level may have of all there is.
+    /// The part of the total limit `all` that callers of this level may use.
     fn part(&self, all: usize) -> usize {
         if self.level.has_reserve() { all } else { common_part(all) }
     }
 }
 
-/// What is not kept back for those who run the cluster.
+/// The part of `all` outside the reserve for cluster administrators and components.
 fn common_part(all: usize) -> usize {
     all / 10 * 9
 }
 
-/// Bytes that are held for a caller while this lives.
+/// Bytes charged to a caller until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     quota: Arc<Quota>,
@@ -196,7 +195,7 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    /// Holds more; whether that is within the bounds.
+    /// Charges more bytes; returns whether usage is within the limits.
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
         self.quota.add(bytes);
@@ -210,7 +209,7 @@ impl Drop for Reservation {
     }
 }
 
-/// A request that lasts, while this lives.
+/// Counts a long-running request until it is dropped.
 #[derive(Debug)]
 pub(crate) struct LongRunning {
     quota: Arc<Quota>,
@@ -223,7 +222,7 @@ impl Drop for LongRunning {
     }
 }
 
-/// An answer and what it counts as.
+/// Response bytes and their reservation.
 struct Counted {
     bytes: Bytes,
     _held: Reservation,

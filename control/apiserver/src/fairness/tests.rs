@@ -18,7 +18,7 @@ fn pool(seats: usize, waiting_max: usize) -> Arc<Pool> {
     Arc::new(Pool::new(seats, waiting_max))
 }
 
-/// Begins to wait for a seat, and returns when it waits.
+/// Spawns a request for a seat, and returns once it is queued.
 async fn queued(pool: &Arc<Pool>, caller: u64) -> tokio::task::JoinHandle<Result<Seat, Rejected>> {
     let before = pool.picture().waiting;
     let own = Arc::clone(pool);
@@ -38,7 +38,7 @@ fn callers_have_the_level_of_what_they_are() {
         (Identity::service_account("kube-system", "gc"), Level::System),
         (Identity::named("root", &[MASTERS, AUTHENTICATED]), Level::Administrators),
         (Identity::service_account("shop", "operator"), Level::Workloads),
-        // A name alone makes nobody more than another.
+        // The user name alone does not raise the level.
         (Identity::named("system:serviceaccount:kube-system:gc", &[AUTHENTICATED]), Level::Users),
         (Identity::named("jane", &[AUTHENTICATED]), Level::Users),
         (Identity::anonymous(), Level::CatchAll),
@@ -82,7 +82,7 @@ async fn full_queues_turn_away_whoever_has_most_waiting() {
         flood.push(queued(&pool, 1).await);
     }
     assert_eq!(pool.seat(1, TIMEOUT).await.expect_err("full"), Rejected::Full);
-    // Another caller takes the place of the flood's last.
+    // Another caller evicts the flooding caller's last request.
     let own = Arc::clone(&pool);
     let other = tokio::spawn(async move { own.seat(2, TIMEOUT).await });
     let last = flood.pop().expect("four wait");
@@ -105,7 +105,7 @@ async fn clients_who_have_gone_hold_no_place_and_no_seat() {
         gone.abort();
         gone.await.expect_err("it was aborted");
     }
-    // Full of those who have gone: they leave.
+    // The queue is full of cancelled requests, which are removed.
     let waits = Arc::clone(&pool);
     let waits = tokio::spawn(async move { waits.seat(4, TIMEOUT).await });
     while pool.picture().waiting != 1 {
@@ -113,7 +113,7 @@ async fn clients_who_have_gone_hold_no_place_and_no_seat() {
     }
     drop(seat);
     drop(waits.await.unwrap().expect("its turn comes"));
-    // A seat that is given at the moment the client goes is not lost.
+    // A seat that is granted just as the request is cancelled is not lost.
     for _ in 0..100 {
         let seat = pool.seat(1, TIMEOUT).await.expect("it is free");
         let leaving = queued(&pool, 2).await;

@@ -8,7 +8,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-/// Collects the process's use of processor, memory, descriptors, threads and tasks.
+/// Collects the process's usage of CPU, memory, file descriptors, threads and tasks.
 #[derive(Debug)]
 pub(super) struct Process;
 
@@ -67,7 +67,7 @@ fn threads() -> Option<i64> {
     i64::try_from(fs::read_dir("/proc/self/task").ok()?.count()).ok()
 }
 
-/// Of the runtime that answers the request.
+/// The number of tasks in the runtime that handles the request.
 fn tasks() -> Option<i64> {
     let runtime = tokio::runtime::Handle::try_current().ok()?;
     i64::try_from(runtime.metrics().num_alive_tasks()).ok()

@@ -31,7 +31,7 @@ pub(crate) fn backend(api: &Api, route: &Route) -> Option<Arc<Backend>> {
     api.aggregator.as_ref()?.find(group, version)
 }
 
-/// What all extension servers serve.
+/// The resources of all extension servers.
 pub(crate) async fn discover(api: &Api) -> Vec<Arc<Discovered>> {
     match &api.aggregator {
         Some(aggregator) => Box::pin(aggregator.discover()).await,

@@ -2,10 +2,10 @@
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
-/// The path that the client asked for, as Kubernetes tells it to pods.
+/// The original request path, which Kubernetes passes to pods.
 pub(super) const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
-/// Headers of one connection, besides those that `connection` names.
+/// Hop-by-hop headers, in addition to those that `Connection` lists.
 const OF_CONNECTION: [HeaderName; 9] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -18,14 +18,14 @@ const OF_CONNECTION: [HeaderName; 9] = [
     header::UPGRADE,
 ];
 
-/// How headers begin by which a caller says who they are, or want to be.
+/// Prefixes of the headers that assert or impersonate an identity.
 const OF_IDENTITY: [&str; 2] = ["impersonate-", "x-remote-"];
 
 /// The headers of a request that a pod may see.
 pub(super) fn for_pod(headers: &HeaderMap, upgrades: bool) -> HeaderMap {
     let mut out = headers.clone();
     end_connection(&mut out);
-    // The body is asked for here, and so the client has been told to go on.
+    // This server reads the body, so it has already sent `100 Continue`.
     for name in [header::AUTHORIZATION, header::EXPECT] {
         out.remove(name);
     }
@@ -37,7 +37,7 @@ pub(super) fn for_pod(headers: &HeaderMap, upgrades: bool) -> HeaderMap {
     for name in of_identity {
         out.remove(name);
     }
-    // The links of a page are looked at on its way.
+    // HTML must be uncompressed, so that its links can be rewritten.
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     if accept.is_some_and(|accept| accept.contains("text/html")) {
         out.remove(header::ACCEPT_ENCODING);
@@ -49,7 +49,7 @@ pub(super) fn for_pod(headers: &HeaderMap, upgrades: bool) -> HeaderMap {
     out
 }
 
-/// Removes what concerns one connection only.
+/// Removes hop-by-hop headers.
 pub(super) fn end_connection(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
@@ -63,7 +63,7 @@ pub(super) fn end_connection(headers: &mut HeaderMap) {
     }
 }
 
-/// Each value with its name.
+/// Flattens the headers into name-value pairs.
 pub(super) fn listed(headers: HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
     let mut last = None;
     let named = headers.into_iter().filter_map(|(name, value)| {
@@ -73,8 +73,8 @@ pub(super) fn listed(headers: HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
     named.collect()
 }
 
-/// Where a redirect of the pod leads when it is asked through `prefix`; `None` if it leads out, or is relative anyway.
-/// `hosts` are the names under which the pod may know itself.
+/// Rewrites a pod's redirect to go through `prefix`; `None` if it is external or relative. `hosts` are the host names
+/// that the pod may use for itself.
 pub(super) fn relocated(location: &str, prefix: &str, hosts: &[Option<&str>]) -> Option<String> {
     let after_scheme = ["http://", "https://", "//"].iter().find_map(|start| location.strip_prefix(start));
     let path = match after_scheme {

@@ -3,7 +3,7 @@
 
 use super::headers::relocated;
 
-/// Attributes that hold an address, of whatever element.
+/// Attributes that hold a URL, on any element.
 const LINKS: [&str; 13] = [
     "action",
     "background",
@@ -19,30 +19,30 @@ const LINKS: [&str; 13] = [
     "profile",
     "src",
 ];
-/// Elements whose content is no markup.
+/// Elements whose content is raw text.
 const RAW: [&str; 4] = ["script", "style", "textarea", "title"];
-/// A tag or comment that is longer passes as it is.
+/// Longer tags and comments are passed through unchanged.
 const TAG_BYTES_MAX: usize = 8 << 10;
 
-/// A page on its way, piece by piece.
+/// A streaming rewriter for one HTML page.
 pub(super) struct Page {
     prefix: String,
-    /// The names under which the pod may know itself.
+    /// The host names that the pod may use for itself.
     hosts: Vec<String>,
-    /// The beginning of a tag whose end has not come.
+    /// The buffered start of an incomplete tag.
     held: Vec<u8>,
-    /// The element whose end is looked for, and nothing else.
+    /// The raw text element being read; only its end tag is recognized.
     inside: Option<&'static str>,
 }
 
 impl Page {
-    /// A page below `prefix`.
+    /// A rewriter for a page proxied below `prefix`.
     pub(super) fn new(prefix: &str, hosts: &[Option<&str>]) -> Page {
         let hosts = hosts.iter().flatten().map(|host| (*host).to_owned()).collect();
         Page { prefix: prefix.to_owned(), hosts, held: Vec::new(), inside: None }
     }
 
-    /// What can be sent now that this piece has come.
+    /// Adds a piece of input, and returns the output that is ready to send.
     pub(super) fn push(&mut self, piece: &[u8]) -> Vec<u8> {
         let mut text = std::mem::take(&mut self.held);
         text.extend_from_slice(piece);
@@ -66,7 +66,7 @@ impl Page {
         out
     }
 
-    /// What is left when the page has ended.
+    /// Returns the remaining output at the end of the page.
     pub(super) fn end(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.held)
     }
@@ -88,7 +88,7 @@ impl Page {
         }
     }
 
-    /// The tag with its links as they must be; its attributes begin at `from`.
+    /// The tag with its links rewritten; its attributes start at `from`.
     fn relinked(&self, tag: &str, from: usize) -> String {
         let hosts: Vec<Option<&str>> = self.hosts.iter().map(|host| Some(host.as_str())).collect();
         let (mut out, mut copied, mut at) = (String::with_capacity(tag.len() + 64), 0, from);
@@ -106,7 +106,7 @@ impl Page {
     }
 }
 
-/// `a` of `a href=…`, `/script` of `/script>`; in small letters, and only of such as names are made of.
+/// The lower-case tag name: `a` for `a href=…`, `/script` for `/script>`. Stops at the first invalid character.
 fn name_of(tag: &[u8]) -> String {
     let is_name =
         |at: usize, byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || (byte == b'/' && at == 0);
@@ -114,8 +114,8 @@ fn name_of(tag: &[u8]) -> String {
     name.map(|(_, byte)| char::from(byte.to_ascii_lowercase())).collect()
 }
 
-/// Where the tag or comment ends that the text begins with, or the sign alone if it begins neither; `None` when that has
-/// not come yet.
+/// The end offset of the tag or comment at the start of `text`, or of the `<` alone if it starts neither; `None` if
+/// more input is needed.
 fn end_of_tag(text: &[u8]) -> Option<usize> {
     if b"<!--".starts_with(text) {
         return None;
@@ -143,7 +143,7 @@ fn end_of_tag(text: &[u8]) -> Option<usize> {
     end.map(|at| at + 1)
 }
 
-/// The same inside an element whose content is no markup: only its own end counts.
+/// Like `end_of_tag`, inside a raw text element, where only that element's end tag counts.
 fn end_inside(text: &[u8], inside: &str) -> Option<usize> {
     let end = format!("</{inside}");
     let common = text.len().min(end.len());
@@ -153,7 +153,7 @@ fn end_inside(text: &[u8], inside: &str) -> Option<usize> {
     text.iter().position(|byte| *byte == b'>').map(|at| at + 1)
 }
 
-/// The next attribute that has a value, and where that is, without its quotes.
+/// The next attribute that has a value, and the value's range without quotes.
 fn next_attribute<'t>(tag: &'t str, at: &mut usize) -> Option<(&'t str, std::ops::Range<usize>)> {
     loop {
         let skip = |from: usize, skipped: &dyn Fn(char) -> bool| {

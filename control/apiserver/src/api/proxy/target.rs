@@ -1,6 +1,7 @@
 //! Resolves the pod and port that a proxied request targets.
 //!
-//! Only current pod addresses are accepted: whoever can write Endpoints must not reach everything that this member can.
+//! Only current pod addresses are accepted: permission to write Endpoints must not give access to everything that this
+//! member can reach.
 
 use isopod_raft_store::Snapshot;
 use isopod_spec::core::pod::is_finished;
@@ -12,18 +13,18 @@ use k8s_openapi::api::core::v1::{EndpointAddress, Endpoints, Node, Pod, Service}
 
 use super::super::{ObjectRef, log};
 
-/// A pod's port, and how its node is asked for it.
+/// A pod's port, and how to reach it through its node.
 #[derive(Debug)]
 pub(super) struct ProxyTarget {
     /// The pod's node.
     pub(super) node: Node,
-    /// What the path begins with at the node's server.
+    /// The path prefix on the node's server.
     pub(super) path: String,
     /// The pod's address and port, as its redirects may name it.
     pub(super) authority: String,
 }
 
-/// What a path names: `name`, `name:port` or `https:name:port`.
+/// The target in a path: `name`, `name:port` or `https:name:port`.
 #[derive(Debug, PartialEq, Eq)]
 struct TargetRef<'a> {
     scheme: &'a str,
@@ -49,7 +50,7 @@ impl<'a> TargetRef<'a> {
     }
 }
 
-/// Finds the place that a path names. `seed` chooses among the pods of a Service.
+/// Resolves the target of a path. `seed` chooses among the pods of a Service.
 pub(super) fn find(snapshot: &Snapshot, on: &ObjectRef<'_>, seed: usize) -> Result<ProxyTarget, Status> {
     let asked = TargetRef::parse(on.name).ok_or_else(|| {
         let what = &on.kind.singular;
@@ -81,7 +82,7 @@ fn read<T: Resource>(snapshot: &Snapshot, namespace: &str, name: &str) -> Result
     try_decode(snapshot.get(&kind.key(namespace, name)).ok_or_else(|| Status::not_found(&**kind, name))?)
 }
 
-/// The pod's address. One that has ended has none: it may be another's by now.
+/// The pod's address. A terminated pod has none, since the address may have been reused.
 fn address(pod: &Pod) -> Result<&str, Status> {
     let own = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
     own.filter(|own| !own.is_empty() && !is_finished(pod)).ok_or_else(|| {
@@ -90,7 +91,7 @@ fn address(pod: &Pod) -> Result<&str, Status> {
     })
 }
 
-/// The port by its number or by its name in a container; without one, the first that a container declares.
+/// The port by number or by container port name; by default, the first that a container declares.
 fn port_of_pod(pod: &Pod, asked: &TargetRef<'_>) -> Result<u16, Status> {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let mut declared = containers.flat_map(|container| container.ports.iter().flatten());
@@ -107,7 +108,7 @@ fn port_of_pod(pod: &Pod, asked: &TargetRef<'_>) -> Result<u16, Status> {
     })
 }
 
-/// One of the pods that answer for a port of the Service.
+/// Picks one of the pods that back a port of the Service.
 fn of_service(
     snapshot: &Snapshot,
     namespace: &str,
@@ -132,7 +133,7 @@ fn of_service(
         .ok_or_else(nobody)
 }
 
-/// The name of the Service's port: asked for by name or number, or the only one.
+/// The name of the Service's port: the one requested by name or number, or the only one.
 fn name_of_port(service: &Service, asked: &TargetRef<'_>) -> Result<String, Status> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let ports: Vec<_> = ports.collect();

@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use super::harness::{Answer, Member, read};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
-/// Not `*`, which would hold `bind` and `escalate` too.
+/// Not `*`, which would also include `bind` and `escalate`.
 const WRITE: [&str; 3] = ["create", "patch", "update"];
 
 fn jane() -> Identity {
     Identity::named("jane", &["staff", "system:authenticated"])
 }
 
-/// A request with a body, in somebody's name.
+/// Sends a request with a body as the given user.
 async fn send(
     member: &Member,
     who: &Identity,
@@ -109,7 +109,7 @@ async fn nobody_hands_on_rights_that_he_lacks() {
         403
     );
 
-    // A binding hands on what its role has.
+    // A binding grants the permissions of its role.
     member.created(&roles, &role("secrets", &["get"], &["secrets"])).await;
     assert_eq!(post(&member, &jane(), &bindings, &binding("a", "Role", "maps", "jim")).await.code, 201);
     assert_eq!(post(&member, &jane(), &bindings, &binding("b", "Role", "secrets", "jane")).await.code, 403);
@@ -141,7 +141,7 @@ async fn whoever_may_escalate_a_role_gives_it_more_than_he_has() {
     member.created(&bindings, &binding("escalate", "Role", "escalate", "jane")).await;
     assert_eq!(post(&member, &jane(), &roles, &strong("strong")).await.code, 201);
     assert_eq!(post(&member, &jane(), &roles, &strong("other")).await.code, 403);
-    // To give it to somebody is another right.
+    // Binding the role needs a separate permission.
     let own = binding("strong", "Role", "strong", "jane");
     assert_eq!(post(&member, &jane(), &bindings, &own).await.code, 403);
 }
@@ -166,7 +166,7 @@ async fn a_label_that_makes_a_role_part_of_another_is_a_grant_too() {
     assert_eq!(send(&member, &jane(), Method::PUT, &path, &strong, &[]).await.code, 200);
     let aggregating = json!({"metadata": {"name": "all"}, "aggregationRule": {"clusterRoleSelectors": [{}]}});
     assert_eq!(post(&member, &jane(), &roles, &aggregating).await.code, 403);
-    // What a role gathers is a grant as well.
+    // Rules that a role aggregates also count as a grant.
     let selecting = |labels| json!({"clusterRoleSelectors": [{"matchLabels": labels}]});
     let narrow = json!({"metadata": {"name": "some"}, "aggregationRule": selecting(json!({"a": "b"}))});
     let mut wide = member.created(&roles, &narrow).await;

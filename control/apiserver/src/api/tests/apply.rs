@@ -225,7 +225,7 @@ async fn status_and_scale_are_applied_through_their_own_paths() {
     );
 }
 
-/// All that anybody owns of an object, as text.
+/// All managed fields of an object, as text.
 fn owned(object: &Value) -> String {
     object["metadata"]["managedFields"].to_string()
 }

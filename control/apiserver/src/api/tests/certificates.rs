@@ -18,7 +18,7 @@ async fn send_as(member: &Member, user: &str, method: Method, path: &str, body: 
     read(member.request_as(Identity::named(user, &[AUTHENTICATED]), request).await).await
 }
 
-/// Gives a user rights in the whole cluster.
+/// Grants a user cluster-wide permissions.
 async fn allow(member: &Member, user: &str, rules: Value) {
     let role = json!({"metadata": {"name": user}, "rules": rules});
     member.created(&format!("{ROLES}/clusterroles"), &role).await;

@@ -31,7 +31,7 @@ async fn an_ingress_gets_the_default_class_unless_it_names_its_own() {
     class("public", "true").await;
     assert_eq!(given("bare", json!({}), json!(null)).await, json!("public"));
     assert_eq!(given("own", json!({}), json!("other")).await, json!("other"));
-    // As Ingresses named their class before there was a field.
+    // The legacy annotation that predates `ingressClassName`.
     let annotated = json!({"annotations": {"kubernetes.io/ingress.class": "old"}});
     assert_eq!(given("old", annotated.clone(), json!(null)).await, json!(null));
     assert_eq!(given("both", annotated.clone(), json!("old")).await, json!("old"));
@@ -40,7 +40,7 @@ async fn an_ingress_gets_the_default_class_unless_it_names_its_own() {
         two.status(),
         "422 Invalid: Ingress.networking.k8s.io \"two\" is invalid: annotations.kubernetes.io/ingress.class: Invalid value: \"old\": must match `ingressClassName` when both are specified"
     );
-    // What is there stays as its author left it.
+    // An update does not assign the default class to an existing object.
     let path = format!("{INGRESSES}/before");
     let kept = member.put(&path, &ingress("before", &json!({"labels": {"a": "b"}}), &json!(null))).await;
     assert_eq!(kept.json()["spec"]["ingressClassName"], json!(null));

@@ -144,7 +144,7 @@ async fn bodies_have_bounds() {
     let member = Member::start().await;
     let large = vec![b' '; (3 << 20) + 1];
     assert_eq!(member.send(Method::POST, MAPS, &[], &large).await.code, 413);
-    // Smaller than a body may be, but larger than an object.
+    // Within the body size limit, but above the object size limit.
     let container = json!({"name": "a", "image": "i", "args": ["v".repeat(3 << 19)]});
     let data = json!({"metadata": {"name": "large"}, "template": {"spec": {"containers": [container]}}});
     assert_eq!(

@@ -31,7 +31,7 @@ pub(super) fn widget(name: &str) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": {"size": 1}})
 }
 
-/// Declares widgets.
+/// Creates the CRD for widgets.
 pub(super) async fn declare(member: &Member, definition: &Value) {
     let created = member.created(DEFINITIONS, definition).await;
     let answer = member.get(WIDGETS).await;
@@ -39,7 +39,7 @@ pub(super) async fn declare(member: &Member, definition: &Value) {
     accept(member, created).await;
 }
 
-/// Gives a definition that was created the status that the controller would write.
+/// Sets the status that the controller would write on a new CRD.
 pub(super) async fn accept(member: &Member, mut created: Value) {
     created["status"]["conditions"] = json!([
         {"type": "NamesAccepted", "status": "True"}, {"type": "Established", "status": "True"}]);
@@ -142,10 +142,10 @@ async fn nothing_is_created_of_a_kind_that_is_going() {
     assert_eq!(going["metadata"]["finalizers"], json!(["customresourcecleanup.apiextensions.k8s.io"]));
     let answer = member.post(WIDGETS, &widget("b")).await;
     assert_eq!(answer.code, 405, "{}", answer.text());
-    // What is there can be read and deleted.
+    // Existing objects can still be read and deleted.
     assert_eq!(member.get(&format!("{WIDGETS}/a")).await.code, 200);
     assert_eq!(member.delete(&format!("{WIDGETS}/a"), None).await.code, 200);
-    // Once nothing holds the definition, its kind is gone with it.
+    // Without finalizers, the CRD is deleted and its kind with it.
     let mut let_go = member.get(&format!("{DEFINITIONS}/widgets.example.com")).await.json();
     let_go["metadata"]["finalizers"] = Value::Null;
     let answer = member.put(&format!("{DEFINITIONS}/widgets.example.com"), &let_go).await;
@@ -321,7 +321,7 @@ async fn a_change_of_the_storage_version_is_recorded_until_the_definition_is_del
     assert!(records().is_empty());
 }
 
-/// It has the widget `a`.
+/// A member with the widget `a`.
 async fn with_a_widget() -> Member {
     let member = Member::start().await;
     declare(&member, &definition()).await;
@@ -329,7 +329,7 @@ async fn with_a_widget() -> Member {
     member
 }
 
-/// Writes that widget as it is, as one of `kind`, which may be out of date.
+/// Writes that widget unchanged as an object of `kind`, which may be stale.
 async fn refusal_of_an_update(member: &Member, kind: &Arc<Kind>) -> Option<Status> {
     let change =
         Change { kind, namespace: "default", name: "a", target: Target::Main, commit: Commit::Write };

@@ -112,7 +112,7 @@ async fn a_collection_goes_page_by_page_if_that_is_asked() {
     for name in ["a", "b", "c", "d"] {
         member.config_map(name, json!({})).await;
     }
-    // What is on the page before stays.
+    // Objects on the previous page are not deleted.
     let listed = member.get(&format!("{MAPS}?limit=1")).await.json();
     let (mut token, mut gone) = (listed["metadata"]["continue"].clone(), Vec::new());
     while let Some(after) = token.as_str() {
@@ -182,7 +182,7 @@ async fn the_systems_priority_classes_stay() {
     let member = Member::start().await;
     let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
     for (name, value) in isopod_spec::scheduling::priority_class::SYSTEM {
-        // Refused if the member has made it already.
+        // Fails if the member has already created it.
         member.post(classes, &json!({"metadata": {"name": name}, "value": value})).await;
         assert_eq!(member.delete(&format!("{classes}/{name}"), None).await.code, 403, "{name}");
     }

@@ -35,7 +35,7 @@ async fn whoever_asks_for_a_deprecated_kind_is_warned_once_by_every_answer() {
             (Method::POST, collection, json, r#"{"metadata":{"name":"a"}}"#),
             (Method::GET, &one, json, ""),
             (Method::GET, collection, json, ""),
-            // A watch has no end, but its head is like that of any other.
+            // A watch never ends, but its headers are like those of any other response.
             (Method::HEAD, &watch, json, ""),
             (Method::PATCH, &one, merge, r#"{"metadata":{"labels":{"a":"b"}}}"#),
             (Method::DELETE, &one, json, ""),

@@ -158,7 +158,7 @@ async fn health_is_told_in_upstreams_form() {
     assert_eq!(draining.code, 500);
     assert!(draining.text().contains("[-]shutdown failed: reason withheld"), "{}", draining.text());
     assert_eq!(member.get("/livez").await.code, 200);
-    // Whoever leaves out what has failed hears of the rest. The store ends with the member.
+    // Excluding the failed checks reports the rest. The store shuts down with the member.
     let failed = "exclude=shutdown&exclude=raft-quorum&exclude=raft-applied";
     let rest = member.get(&format!("/readyz?{failed}&exclude=gone")).await;
     assert_eq!((rest.code, rest.text().as_str()), (200, "ok"));
@@ -214,7 +214,7 @@ async fn metrics_tell_what_was_turned_away_and_what_is_deprecated() {
     assert_eq!(lines("apiserver_requested_deprecated_apis"), [deprecated]);
 }
 
-/// Small steps of a generator that needs no crate: the same requests every time.
+/// A minimal deterministic random generator, so that every run sends the same requests.
 fn next(seed: &mut u64) -> usize {
     *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     usize::try_from(*seed >> 33).expect("31 bits")

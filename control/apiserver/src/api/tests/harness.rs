@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Api, Build, Config, Timeouts, handle};
 use crate::fairness::{Limits, LongRunning};
 
-/// Longest wait of a test for something that should happen at once.
+/// Test timeout for operations that should complete immediately.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A member with the namespace `default`.
@@ -39,10 +39,10 @@ impl Drop for Member {
     }
 }
 
-/// Where a Node has what it says that it uses.
+/// The annotation in which a test Node stores its usage summary.
 pub(super) const SUMMARY: &str = "test/summary";
 
-/// A node that answers with the path it is asked for, and with what it says that it uses.
+/// A fake node that responds with the request path, or with its usage summary.
 struct EchoNode;
 
 impl NodeApi for EchoNode {
@@ -61,7 +61,7 @@ impl NodeApi for EchoNode {
     }
 }
 
-/// An answer, read whole.
+/// A fully buffered response.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) code: u16,
@@ -104,12 +104,12 @@ impl Member {
         Member::start_with(|_| {}, Timeouts::default()).await
     }
 
-    /// A member that waits shorter or longer than others.
+    /// A member with custom timeouts.
     pub(super) async fn start_with_times(times: Timeouts) -> Member {
         Member::start_with(|_| {}, times).await
     }
 
-    /// A member that remembers so many changes only.
+    /// A member whose history holds at most `events` changes.
     pub(super) async fn start_with_history(events: usize) -> Member {
         Member::start_with(|config| config.history_events_max = events, Timeouts::default()).await
     }
@@ -158,7 +158,7 @@ impl Member {
         identity: Identity,
         request: Request<Full<Bytes>>,
     ) -> http::Response<ResponseBody> {
-        // As a connection does: the answer may be made on any thread.
+        // Spawned as on a real connection, so the handler may run on any thread.
         let answer = tokio::spawn(handle(Arc::clone(&self.api), Arc::new(identity), request));
         tokio::time::timeout(DEADLINE, answer).await.expect("an answer in time").expect("no panic")
     }
@@ -187,7 +187,7 @@ impl Member {
         read(self.request_as(identity, request).await).await
     }
 
-    /// Begins to stop the member.
+    /// Starts the member's shutdown.
     pub(super) fn shutdown(&self) {
         self.shutdown.cancel();
     }
@@ -211,14 +211,14 @@ impl Member {
         self.send(Method::DELETE, path, &[("content-type", "application/json")], body.as_bytes()).await
     }
 
-    /// Creates what must be creatable.
+    /// Creates an object, and asserts success.
     pub(super) async fn created(&self, path: &str, body: &Value) -> Value {
         let answer = self.post(path, body).await;
         assert_eq!(answer.code, 201, "{path}: {}", answer.text());
         answer.json()
     }
 
-    /// Puts an object into the store as it is, past the API.
+    /// Writes an object directly to the store, bypassing the API.
     pub(super) async fn plant(&self, key: impl Into<Bytes>, object: &Value) {
         let put = Op::Put(key.into(), object.to_string().into());
         self.objects.store().propose(Txn::of(vec![put])).await.expect("a leader");
@@ -229,7 +229,7 @@ impl Member {
         self.created("/api/v1/namespaces/default/configmaps", &body).await
     }
 
-    /// As if the caller had as many watches and logs open as may be.
+    /// Exhausts the caller's quota of long-running requests.
     pub(super) fn take_all_long_running(&self) -> Vec<LongRunning> {
         let quota = self.api.fairness.quota(&Identity::control_plane());
         std::iter::from_fn(|| quota.long_running()).collect()
@@ -268,7 +268,7 @@ impl Frames {
         }
     }
 
-    /// The next bytes as the connection is given them; `None` at the end.
+    /// The next body chunk, as written to the connection; `None` at the end.
     pub(super) async fn chunk(&mut self) -> Option<Bytes> {
         let frame = tokio::time::timeout(DEADLINE, self.body.frame()).await.expect("a frame in time")?;
         Some(frame.expect("a sound stream").into_data().expect("data"))

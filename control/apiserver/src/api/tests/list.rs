@@ -69,7 +69,7 @@ async fn versions_choose_the_state_that_is_read() {
     assert_eq!(newer["items"].as_array().map(Vec::len), Some(2));
     let any = member.get(&format!("{MAPS}?resourceVersion=0&limit=1")).await.json();
     assert_eq!(any["items"].as_array().map(Vec::len), Some(2));
-    // The token of a member that is ahead, by more than this one catches up with.
+    // A token from a member that is too far ahead for this one to catch up in time.
     let ahead = Token { revision: Some(Revision(at + 1000)), start: "m0".to_owned() }.encode();
     for path in [
         format!("{MAPS}?resourceVersion={}", at + 1000),
@@ -105,7 +105,7 @@ async fn an_object_is_read_as_it_is_now_whatever_older_version_is_named() {
 #[tokio::test]
 async fn whoever_is_turned_away_is_told_when_to_come_again() {
     let member = Member::start().await;
-    // As if answers of more than may be held for one caller were not taken.
+    // Simulates unread responses that exceed the caller's byte quota.
     let held = member.api.fairness.quota(&Identity::control_plane()).hold(1 << 30);
     let refused = member.get(MAPS).await;
     assert_eq!((refused.code, refused.header("retry-after").as_str()), (429, "1"), "{}", refused.text());
@@ -203,7 +203,7 @@ async fn tables_and_metadata_are_made_on_request() {
     assert_eq!(one["apiVersion"], "meta.k8s.io/v1");
     assert_eq!(one["metadata"], member.get(&format!("{MAPS}/m0")).await.json()["metadata"]);
     assert!(one["data"].is_null());
-    // A Status stays one, also for those who ask for tables.
+    // A Status is returned unchanged, even if the client requests a Table.
     let absent = member.get_as(&format!("{MAPS}/absent"), table).await;
     assert_eq!(absent.json()["kind"], "Status");
 }

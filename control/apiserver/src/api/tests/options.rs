@@ -149,7 +149,7 @@ async fn tables_and_metadata_are_of_the_version_that_was_asked_for() {
     let member = Member::start().await;
     let before = revision(&member.config_map("b", json!({})).await);
     member.config_map("a", json!({})).await;
-    // Watchers share frames, and those of one version must not get the other's.
+    // Watchers share frames, but each must get the frames of its own version.
     for version in ["v1", "v1beta1"] {
         let expected = format!("meta.k8s.io/{version}");
         for (form, path, inner) in [

@@ -213,7 +213,7 @@ async fn scale_is_read_and_written_for_any_workload() {
     assert_eq!(member.get(&format!("{DEPLOYMENTS}/web")).await.json()["spec"]["replicas"], 1);
     assert_eq!(member.delete(&path, None).await.code, 405);
 
-    // Of a kind that has no owner to set it right.
+    // The scale of a ReplicaSet that no owner reconciles.
     let sets = DEPLOYMENTS.replace("deployments", "replicasets");
     member.created(&sets, &deployment()).await;
     let path = format!("{sets}/web/scale");

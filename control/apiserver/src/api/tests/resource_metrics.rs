@@ -16,7 +16,7 @@ fn memory(bytes: u64) -> Value {
     json!({"time": TIME, "usageBytes": bytes, "workingSetBytes": bytes, "rssBytes": bytes})
 }
 
-/// A member, a pod that a node runs, and one that it has not measured.
+/// A member with one pod that a node runs, and one that the node has not measured.
 async fn member() -> Member {
     let member = Member::start().await;
     let mut known = Vec::new();
@@ -94,7 +94,7 @@ async fn what_was_not_measured_is_said_to_be_missing() {
     ] {
         assert_eq!(member.get(&format!("{METRICS}/{path}")).await.status(), want);
     }
-    // A node that says something else is named.
+    // The error names a node that returns an invalid summary.
     member.created("/api/v1/nodes", &json!({"metadata": {"name": "odd"}})).await;
     let refused = member.get(&format!("{METRICS}/nodes/odd")).await.status();
     assert!(refused.starts_with("503 ServiceUnavailable: node odd cannot be reached: "), "{refused}");

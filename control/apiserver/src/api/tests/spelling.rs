@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Member, revision};
 
-/// The spec of a pod as a chart may have it, and as it is once it has been in Go's types.
+/// A pod spec as a chart may write it, and after a round trip through Go's types.
 fn pod_specs() -> [Value; 2] {
     let mount = |mount: Value, limit: Value| {
         let env = json!([{"name": "A", "valueFrom": {"resourceFieldRef": limit}}]);

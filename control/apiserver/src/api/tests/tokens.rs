@@ -19,7 +19,7 @@ async fn token(member: &Member, spec: Value) -> String {
     made["status"]["token"].as_str().expect("a token").to_owned()
 }
 
-/// A request of somebody without certificate, with a token.
+/// A request with a bearer token and no client certificate.
 async fn with_token(member: &Member, token: &str, path: &str) -> Answer {
     let request = Request::builder().uri(path).header("authorization", format!("Bearer {token}"));
     let request = request.body(Full::default()).expect("a request");
@@ -57,7 +57,7 @@ async fn a_token_is_its_account() {
         assert_eq!(with_token(&member, garbage, "/version").await.status(), "401 Unauthorized: Unauthorized");
         assert_eq!(review(&member, garbage, &[]).await["authenticated"], Value::Null);
     }
-    // Another account of the same name is another.
+    // A recreated account with the same name does not revive the token.
     assert_eq!(member.delete(&format!("{ACCOUNTS}/robot"), None).await.code, 200);
     assert_eq!(with_token(&member, &token, "/version").await.code, 401);
     account(&member).await;

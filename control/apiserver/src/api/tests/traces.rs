@@ -70,7 +70,7 @@ async fn server_side_apply_takes_over_from_client_side_apply() {
     let web = format!("{DEPLOYMENTS}/web");
     let query = "fieldManager=kubectl-client-side-apply&fieldValidation=Strict";
     let made = member.created(&format!("{DEPLOYMENTS}?{query}"), &manifest("one")).await;
-    // kubectl moves the account of its own past to its new name, if nobody wrote in between.
+    // kubectl migrates its managed fields to its new manager name, unless there was a concurrent write.
     let mut managed = made["metadata"]["managedFields"].clone();
     managed[0]["manager"] = json!("kubectl");
     managed[0]["operation"] = json!("Apply");
@@ -121,7 +121,7 @@ async fn scale_patches_blindly_or_updates_what_it_saw() {
     let scale = format!("{DEPLOYMENTS}/web/scale");
     let scaled = patch(&member, &scale, "merge-patch", &json!({"spec": {"replicas": 3}})).await;
     assert_eq!((scaled.code, &scaled.json()["spec"]["replicas"]), (200, &json!(3)));
-    // `--current-replicas`: what is sent back is of the version that was read.
+    // `--current-replicas`: the update carries the resource version that was read.
     let mut seen = member.get_as(&scale, TYPED).await.json();
     assert_eq!((&seen["kind"], &seen["apiVersion"]), (&json!("Scale"), &json!("autoscaling/v1")));
     seen["spec"]["replicas"] = json!(4);

@@ -8,7 +8,7 @@ use super::harness::{Member, revision};
 
 const MAP: &str = "/api/v1/namespaces/default/configmaps/a";
 
-/// Where an object of a built-in kind is, in `default` if it is in a namespace.
+/// The path of an object of a built-in kind, in `default` if it is namespaced.
 fn path(kind: &Kind, name: &str) -> String {
     let root = if kind.group.is_empty() { "/api" } else { "/apis" };
     let namespace = if kind.namespaced() { "/namespaces/default" } else { "" };
@@ -109,7 +109,7 @@ async fn an_update_creates_what_is_missing_of_the_kinds_that_declare_it() {
 #[tokio::test]
 async fn an_update_that_names_no_version_is_refused_by_the_kinds_that_declare_it() {
     let member = Member::start().await;
-    // What else an object must have is not looked at before its version.
+    // The resource version is checked before other required fields.
     let object = json!({"metadata": {"name": "a"}});
     for kind in registry::builtin().iter().filter(|kind| !kind.unconditional_update) {
         member.plant(kind.key("default", "a"), &object).await;

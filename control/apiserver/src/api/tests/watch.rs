@@ -112,7 +112,7 @@ async fn a_watch_without_news_is_told_again_and_again_how_far_it_has_come() {
     let path = format!("{MAPS}?watch=1&resourceVersion={}", revision(&made));
     let mut frames = member.watch(&format!("{path}&allowWatchBookmarks=true")).await;
     assert_eq!(frames.event().await, "BOOKMARK ");
-    // What it does not see counts too: with the newest bookmark it could come again after any compaction until then.
+    // Unrelated writes also advance the bookmark, so that the client can resume after a compaction up to that revision.
     let secrets = "/api/v1/namespaces/default/secrets";
     let other = member.created(secrets, &json!({"metadata": {"name": "s"}})).await;
     let mut last = revision(&made);
@@ -122,7 +122,7 @@ async fn a_watch_without_news_is_told_again_and_again_how_far_it_has_come() {
         assert!(revision(&frame["object"]) >= last, "{frame}");
         last = revision(&frame["object"]);
     }
-    // Nobody is told who did not ask for it.
+    // Bookmarks are sent only on request.
     let mut silent = member.watch(&path).await;
     member.config_map("b", json!({})).await;
     assert_eq!(silent.event().await, "ADDED b");
@@ -182,7 +182,7 @@ async fn a_watcher_that_falls_behind_is_cut_off_and_may_come_again() {
     for index in 0..50 {
         member.config_map(&format!("m{index}"), json!({})).await;
     }
-    // What it was not given is not in between: either the next change comes, or the end.
+    // The watch never skips events: it delivers the next change, or ends.
     while let Some(frame) = frames.next().await {
         assert_eq!(frame["object"]["metadata"]["name"], "m0", "{frame}");
     }

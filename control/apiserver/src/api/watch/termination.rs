@@ -13,10 +13,10 @@ use isopod_storage::stored::try_decode;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use tokio::sync::watch;
 
-/// A member that knows no leader for so long is cut off from the others, who may go on without it.
+/// A member without a leader for this long is considered partitioned from the others, which may continue without it.
 const LEADERLESS: Duration = Duration::from_secs(10);
 
-/// Returns when this member may no longer hear of changes.
+/// Returns when this member may be missing changes.
 pub(super) async fn cut_off(mut leadership: watch::Receiver<Leadership>) {
     while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
         let found = async { leadership.wait_for(|now| now.leader.is_some()).await.is_ok() };
@@ -24,23 +24,23 @@ pub(super) async fn cut_off(mut leadership: watch::Receiver<Leadership>) {
             return;
         }
     }
-    // The store is closed, and says so itself.
+    // The store is closed, which the store's watch reports itself.
     std::future::pending().await
 }
 
-/// The definition by which a watch shows the objects of a custom kind. Shown by one that is outdated they would lack the fields
-/// that are new, and whoever writes them back would erase these.
+/// The CRD with which a watch renders the objects of a custom kind. With a stale CRD they would lack new fields, and a
+/// client that writes them back would erase those fields.
 #[derive(Clone)]
 pub(super) struct Definition {
     store: Store,
     key: Bytes,
     entry: Entry,
-    /// The state in which it was found.
+    /// The revision at which it was read.
     found_at: Revision,
 }
 
 impl Definition {
-    /// The kind as it is defined now, and its definition unless it is built in.
+    /// The kind as currently defined, and its CRD unless it is built in.
     pub(super) fn of(objects: &Objects, kind: &Arc<Kind>) -> Result<(Arc<Kind>, Option<Definition>), Status> {
         let Some(name) = &kind.defined_by else { return Ok((Arc::clone(kind), None)) };
         let (store, key) =
@@ -54,7 +54,8 @@ impl Definition {
         Ok((Arc::clone(kind), Some(definition)))
     }
 
-    /// Whether one that says something else has taken its place. While there is none, the last events are still its own.
+    /// Whether a CRD with a different spec has replaced it. False if it was only deleted, since it still applies to the
+    /// last events.
     pub(super) fn is_replaced(&mut self) -> bool {
         let state = self.store.snapshot();
         let Some(now) = state.get(&self.key).filter(|now| now.modified != self.entry.modified) else {
@@ -68,7 +69,7 @@ impl Definition {
         false
     }
 
-    /// Returns when it is replaced or gone.
+    /// Returns when the CRD is replaced or deleted.
     pub(super) async fn ended(mut self) {
         let Ok(mut changes) = self.store.watch(KeyRange::key(self.key.clone()), self.found_at) else {
             return;

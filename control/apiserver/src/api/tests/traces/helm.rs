@@ -13,7 +13,7 @@ use super::{DEPLOYMENTS, DISCOVERY, STREAMING};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
-/// A release as helm stores it: a Secret of its own type, found by its labels.
+/// A release as Helm stores it: a Secret of a dedicated type, found by its labels.
 fn release(version: &str, status: &str) -> Vec<u8> {
     let labels = [("name", "r"), ("owner", "helm"), ("status", status), ("version", version)];
     let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -34,7 +34,7 @@ async fn typed(member: &Member, method: Method, path: &str, body: &[u8]) -> Answ
     member.send(method, path, &headers, body).await
 }
 
-/// An object as a chart has it, with what helm adds.
+/// An object from a chart, with the metadata that Helm adds.
 fn deployment(image: &str) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
@@ -65,7 +65,7 @@ async fn releases(member: &Member) -> Vec<Value> {
 #[tokio::test]
 async fn a_release_is_installed_upgraded_and_uninstalled() {
     let member = Member::start().await;
-    // Is there a cluster, what does it serve, and is the name free?
+    // Helm checks connectivity, runs discovery, and checks that the release name is free.
     assert_eq!(member.get("/version").await.json()["minor"], "36");
     for path in ["/api", "/apis"] {
         let answer = member.get_as(path, DISCOVERY).await;
@@ -75,7 +75,7 @@ async fn a_release_is_installed_upgraded_and_uninstalled() {
         );
     }
     assert_eq!(releases(&member).await, Vec::<Value>::new());
-    // The schema of what it installs; the object itself must not be there, or be the release's own.
+    // It fetches the schema. The object must not exist, or must belong to the release.
     let index = member.get("/openapi/v3").await.json();
     let document =
         index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().expect("an address").to_owned();
@@ -92,7 +92,7 @@ async fn a_release_is_installed_upgraded_and_uninstalled() {
     assert_eq!(apply(&member, &deployment("one")).await.code, 201);
     let first = format!("{SECRETS}/sh.helm.release.v1.r.v1");
     assert_eq!(typed(&member, Method::PUT, &first, &release("1", "deployed")).await.code, 200);
-    // `--wait` follows each object by an informer of its kind and namespace.
+    // `--wait` watches each object with an informer for its kind and namespace.
     let mut frames = member.watch(&format!("{DEPLOYMENTS}?{STREAMING}")).await;
     assert_eq!([frames.event().await, frames.event().await], ["ADDED web", "BOOKMARK "]);
 

@@ -20,7 +20,7 @@ fn name(object: &Value) -> String {
     text(&object["metadata"]["name"]).to_owned()
 }
 
-/// Where the kinds of the category `all` are, as discovery tells it.
+/// The paths of the kinds in the category `all`, according to discovery.
 async fn paths_of_all(member: &Member) -> Vec<String> {
     let mut paths = Vec::new();
     for root in ["/api", "/apis"] {
@@ -84,7 +84,7 @@ async fn describe_takes_what_begins_with_a_name_that_nothing_has() {
     for name in ["db", "web-1", "web-2"] {
         member.config_map(name, json!({})).await;
     }
-    // Only this reason makes it look further.
+    // Only NotFound makes kubectl fall back to a prefix search.
     let absent = member.get(&format!("{MAPS}/web")).await;
     assert_eq!(absent.status(), "404 NotFound: configmaps \"web\" not found");
     let all = member.get(&format!("{MAPS}?limit=500")).await.json();
@@ -103,7 +103,7 @@ async fn rollout_history_is_read_from_the_replica_sets_of_a_deployment() {
     let member = Member::start().await;
     let uid = member.created(DEPLOYMENTS, &manifest("two")).await["metadata"]["uid"].clone();
     let sets = DEPLOYMENTS.replace("deployments", "replicasets");
-    // As the controller makes them.
+    // ReplicaSets as the controller creates them.
     for (revision, image) in [("1", "one"), ("2", "two")] {
         let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": uid,
             "controller": true});

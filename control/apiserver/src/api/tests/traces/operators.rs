@@ -12,7 +12,7 @@ use super::{DEPLOYMENTS, STREAMING, manifest, patch};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// What controller-runtime takes of built-in kinds.
+/// controller-runtime's `Accept` header for built-in kinds.
 const TYPED_OR_ANY: &str = "application/vnd.kubernetes.protobuf, */*";
 
 async fn typed(member: &Member, method: Method, path: &str, body: &[u8]) -> Answer {
@@ -24,7 +24,7 @@ async fn typed(member: &Member, method: Method, path: &str, body: &[u8]) -> Answ
 #[tokio::test]
 async fn a_manager_of_controller_runtime_elects_watches_and_reports() {
     let member = Member::start().await;
-    // It takes the lease, and holds it by updates that name the version they are of.
+    // It acquires the lease, and renews it with updates that carry a resource version.
     let lease = |holder: &str, version: Option<u64>| {
         let metadata =
             ObjectMeta { resource_version: version.map(|own| own.to_string()), ..named("example") };
@@ -72,7 +72,7 @@ async fn a_manager_of_controller_runtime_elects_watches_and_reports() {
     };
     let events = "/api/v1/namespaces/default/events";
     assert_eq!(typed(&member, Method::POST, events, &envelope("v1", "Event", &event)).await.code, 201);
-    // A status is written on the version that was seen, or not at all.
+    // A status write is conditional on the observed resource version.
     let status = |version: u64| json!({"metadata": {"resourceVersion": version.to_string()}, "status": {"replicas": 1}});
     let seen = revision(&member.get(&format!("{DEPLOYMENTS}/web")).await.json());
     let path = format!("{DEPLOYMENTS}/web/status");
@@ -85,7 +85,7 @@ async fn a_manager_of_controller_runtime_elects_watches_and_reports() {
 async fn an_operator_of_kube_rs_lists_watches_and_applies() {
     let member = Member::start().await;
     member.config_map("a", json!({})).await;
-    // Neither request says what it takes.
+    // Neither request has an `Accept` header.
     let list = member.get(&format!("{MAPS}?&limit=500")).await.json();
     assert_eq!((&list["kind"], list["items"].as_array().map(Vec::len)), (&json!("ConfigMapList"), Some(1)));
     let watch = format!(
@@ -116,14 +116,14 @@ async fn the_python_client_relists_when_its_version_is_too_old() {
     for name in ["b", "c", "d", "e"] {
         member.config_map(name, json!({})).await;
     }
-    // It writes truth as Python does.
+    // Booleans are capitalized, as in Python.
     let mut frames = member.watch(&format!("{MAPS}?watch=True&resourceVersion={first}")).await;
     let error = frames.next().await.expect("an event");
     assert_eq!((&error["type"], &error["object"]["code"]), (&json!("ERROR"), &json!(410)));
     assert!(frames.next().await.is_none());
     let list = member.get(MAPS).await.json();
     let mut frames = member.watch(&format!("{MAPS}?watch=True&resourceVersion={}", revision(&list))).await;
-    // What it patches is told by the shape of the body: a list is a JSON patch.
+    // The client infers the patch type from the body: a list is a JSON patch.
     let labels = json!([{"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}]);
     assert_eq!(patch(&member, &format!("{MAPS}/a"), "json-patch", &labels).await.code, 200);
     assert_eq!(frames.event().await, "MODIFIED a");

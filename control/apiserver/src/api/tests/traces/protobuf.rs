@@ -21,9 +21,9 @@ use super::super::custom::{WIDGETS, declare, definition, widget};
 use super::super::harness::Member;
 use super::{DEPLOYMENTS, manifest};
 
-/// What typed clients say of their bodies.
+/// The `Content-Type` that typed clients send.
 pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-/// What they take.
+/// Their `Accept` header.
 pub(super) const TYPED: &str = "application/vnd.kubernetes.protobuf,application/json";
 
 /// An object in Kubernetes' envelope.
@@ -45,7 +45,7 @@ pub(super) fn delete_options() -> Vec<u8> {
     envelope("v1", "DeleteOptions", &options)
 }
 
-/// Sends a body with a verb and gives the answer, which must be a success.
+/// Sends a request with a body, asserts success and returns the response.
 async fn typed(member: &Member, method: Method, path: &str, body: &[u8]) -> Value {
     let answer = member.send(method, path, &[("content-type", PROTOBUF), ("accept", TYPED)], body).await;
     assert!(matches!(answer.code, 200 | 201), "{path}: {}", answer.text());
@@ -55,7 +55,7 @@ async fn typed(member: &Member, method: Method, path: &str, body: &[u8]) -> Valu
 #[tokio::test]
 async fn questions_about_oneself_are_understood() {
     let member = Member::start().await;
-    // As Go writes them: what has no pointer there is sent, though it is empty.
+    // As Go encodes them: non-pointer fields are sent even if empty.
     let who = SelfSubjectReview {
         metadata: Some(ObjectMeta::default()),
         status: Some(SelfSubjectReviewStatus { user_info: Some(UserInfo::default()) }),
