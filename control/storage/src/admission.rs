@@ -41,22 +41,22 @@ pub struct Policy {
     pub service_range: ServiceRange,
 }
 
-/// What admission adds to the transaction of a write.
+/// The compares and operations that admission adds to a write's transaction.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Additions {
-    /// What must still be so when the write lands.
+    /// Conditions that must hold when the write commits.
     pub(crate) compares: Vec<Compare>,
-    /// What is written with it.
+    /// Operations committed with the write.
     pub(crate) ops: Vec<Op>,
 }
 
-/// Whether admission fills in something that another try must choose again.
+/// Whether admission assigns values that a retry must choose again.
 pub(crate) fn fills_in(kind: &Kind) -> bool {
     hooks::of(kind).fill_in.is_some()
 }
 
-/// Prepares a new object for mutating webhooks and policies, which expect the built-in defaults to be there. A refusal is
-/// left to [`create`], since a mutation may remove its cause. Services get their addresses only then.
+/// Prepares a new object for mutating webhooks and policies, which expect the built-in defaults. Rejections are left to
+/// [`create`], since a mutation may remove their cause. Services get their addresses only then.
 pub(crate) fn before_mutation(
     policy: &Policy,
     snapshot: &Snapshot,
@@ -73,7 +73,7 @@ pub(crate) fn before_mutation(
     Ok(())
 }
 
-/// Admits a new object, prepared and not yet validated. `seed` chooses among what is free.
+/// Admits a new object, prepared and not yet validated. `seed` chooses among free values.
 pub(crate) fn create(
     policy: &Policy,
     snapshot: &Snapshot,
@@ -122,7 +122,7 @@ pub(crate) fn may_delete(kind: &Kind, name: &str) -> Result<(), Status> {
     }
 }
 
-/// What goes with an object that is removed.
+/// The additions to the transaction that removes an object.
 pub(crate) fn delete(snapshot: &Snapshot, kind: &Kind, object: &dyn Object) -> Additions {
     hooks::of(kind).delete.map(|delete| delete(snapshot, object)).unwrap_or_default()
 }
@@ -144,7 +144,7 @@ fn check(
     hooks.check.map_or(Ok(()), |check| check(write, object, old))
 }
 
-/// Nothing comes into a namespace that is not there, or that is being emptied.
+/// Rejects new objects in a namespace that does not exist or is terminating.
 fn living_namespace(snapshot: &Snapshot, kind: &Kind, object: &dyn Object) -> Result<Compare, Status> {
     let (namespaces, name) = (registry::kind_of::<Namespace>(), object.namespace());
     let key = namespaces.key("", name);

@@ -16,7 +16,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 
 use crate::stored::try_decode;
 
-/// How the keys of definitions begin.
+/// The key prefix of CRDs.
 pub fn prefix() -> Vec<u8> {
     registry::kind_of::<CustomResourceDefinition>().prefix(None)
 }
@@ -34,7 +34,7 @@ struct Compiled {
 }
 
 impl Definitions {
-    /// Takes a definition over, or that it is gone. `known` may have compiled it already.
+    /// Updates a definition, or removes it if `entry` is `None`. Reuses the compiled form in `known` if possible.
     pub fn set(&mut self, key: &Bytes, entry: Option<&Entry>, known: &Definitions) {
         let Some(entry) = entry else {
             self.compiled.remove(key);
@@ -45,7 +45,7 @@ impl Definitions {
         self.compiled.insert(key.clone(), compiled);
     }
 
-    /// The definitions of a state; what is the same in `known` is taken from there.
+    /// The definitions of a state; unchanged ones are reused from `known`.
     pub fn of(snapshot: &Snapshot, known: &Definitions) -> Definitions {
         let mut definitions = Definitions::default();
         for (key, entry) in snapshot.range(&KeyRange::prefix(prefix())) {
@@ -83,7 +83,7 @@ fn compile(key: &Bytes, entry: &Entry) -> Compiled {
     Compiled { modified: entry.modified, kinds }
 }
 
-/// The kinds of the newest state that anybody has looked at.
+/// The kinds of the newest state seen so far.
 pub(crate) struct ServedKinds {
     current: ArcSwap<Kinds>,
     known: Mutex<CompiledState>,
@@ -96,7 +96,7 @@ struct CompiledState {
 }
 
 impl ServedKinds {
-    /// Those of the build.
+    /// Starts with the built-in kinds.
     pub(crate) fn new() -> ServedKinds {
         ServedKinds { current: ArcSwap::from_pointee(registry::builtin().clone()), known: Mutex::default() }
     }
@@ -108,7 +108,7 @@ impl ServedKinds {
 
     /// The kinds of this state, or of a newer one.
     pub(crate) fn at(&self, snapshot: &Snapshot) -> Arc<Kinds> {
-        // What is in there is whole between any two of its assignments.
+        // Poisoning is harmless: the state is consistent between any two assignments.
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if snapshot.revision() > known.revision {
             let definitions = Definitions::of(snapshot, &known.definitions);
@@ -121,7 +121,7 @@ impl ServedKinds {
         self.current.load_full()
     }
 
-    /// The same for whoever cares about one definition alone: the others are not looked at while that one is as it was.
+    /// Like `at`, for a caller that needs only one definition: the others are not checked while that one is unchanged.
     pub(crate) fn with_definition_at(&self, name: &str, snapshot: &Snapshot) -> Arc<Kinds> {
         let key = registry::kind_of::<CustomResourceDefinition>().key("", name);
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);

@@ -42,20 +42,20 @@ use crate::custom::{Definitions, ServedKinds};
 use crate::stored::corrupt;
 pub use crate::stored::try_decode;
 
-/// Tries of one write before the client is asked to come back: each means that another write came between.
+/// Maximum attempts of one write before the client must retry. Each retry is caused by a concurrent write.
 const TRIES_MAX: usize = 64;
-/// So many of them follow each other at once.
+/// The number of attempts without backoff.
 const TRIES_AT_ONCE: usize = 4;
 
-/// Largest stored object: etcd's limit, which clients know.
+/// Maximum size of a stored object: etcd's limit, which clients expect.
 const OBJECT_BYTES_MAX: usize = 3 << 19;
 
-/// Whether a write is carried out.
+/// Whether a write is persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Commit {
-    /// Yes.
+    /// Persist the write.
     Write,
-    /// No: all rules run, nothing is stored (`dryRun=All`).
+    /// Run all checks, but store nothing (`dryRun=All`).
     DryRun,
 }
 
@@ -67,11 +67,11 @@ pub struct Written {
     pub value: Bytes,
     /// When it was last written; `None` when a dry run would have created it.
     pub revision: Option<Revision>,
-    /// Whether the write made the object.
+    /// Whether the write created the object.
     pub created: bool,
 }
 
-/// Typed access to the store. Cloning costs a pointer.
+/// Typed access to the store. Cheap to clone.
 #[derive(Clone)]
 pub struct Objects {
     store: Store,
@@ -79,7 +79,7 @@ pub struct Objects {
     policy: Arc<Policy>,
     term: Option<u64>,
     manager: Arc<str>,
-    /// Chooses the names that are made up for new objects.
+    /// The seed source for generated names.
     name_seed: fn() -> u64,
     chain: Arc<OnceLock<Chain>>,
     conversions: Arc<Conversions>,
@@ -107,20 +107,20 @@ impl Objects {
         }
     }
 
-    /// The same, but every write lands only while the Raft term is still `term`: what singletons use, so that a
-    /// deposed leader's late write does nothing.
+    /// A handle whose writes commit only while the Raft term is still `term`. Singletons use it, so that a deposed
+    /// leader's late write has no effect.
     #[must_use]
     pub fn in_term(&self, term: u64) -> Objects {
         Objects { term: Some(term), ..self.clone() }
     }
 
-    /// The same, but what it writes belongs to the field manager `manager`.
+    /// A handle whose writes belong to the field manager `manager`.
     #[must_use]
     pub fn managed_by(&self, manager: &str) -> Objects {
         Objects { manager: Arc::from(manager), ..self.clone() }
     }
 
-    /// The store below.
+    /// The underlying store.
     pub fn store(&self) -> &Store {
         &self.store
     }
@@ -135,13 +135,13 @@ impl Objects {
         self.kinds.at(snapshot)
     }
 
-    /// The kinds of the newest state of the cluster, or of this member's while nobody leads.
+    /// The kinds of the cluster's newest state, or of this member's state while there is no leader.
     pub async fn kinds_now(&self) -> Arc<Kinds> {
         let newest = self.store.linearizable().await;
         self.kinds.at(&newest.unwrap_or_else(|_| self.store.snapshot()))
     }
 
-    /// The kinds, with those of the definition `name` as the newest state of the cluster has them.
+    /// The kinds, with those of the CRD `name` taken from the cluster's newest state.
     pub async fn kinds_defined_now(&self, name: &str) -> Result<Arc<Kinds>, Status> {
         Ok(self.kinds.with_definition_at(name, &self.linearizable().await?))
     }
@@ -151,7 +151,7 @@ impl Objects {
         self.kinds.definitions()
     }
 
-    /// Keeps the kinds at the store's state until `shutdown`, or until the store is closed.
+    /// Keeps the kinds up to date with the store until `shutdown`, or until the store is closed.
     pub async fn follow_kinds(self, shutdown: CancellationToken) {
         shutdown.run_until_cancelled(self.kinds.follow(&self.store)).await;
     }
@@ -163,7 +163,7 @@ impl Objects {
         snapshot.get(&kind.key(namespace, name)).map(|entry| try_decode(entry)).transpose()
     }
 
-    /// All objects of a namespace, or of all of them, in key order. What cannot be decoded is left out and logged.
+    /// All objects of one or all namespaces, in key order. Objects that cannot be decoded are skipped and logged.
     pub fn list<T: Resource>(&self, snapshot: &Snapshot, namespace: Option<&str>) -> Vec<T> {
         let range = KeyRange::prefix(registry::kind_of::<T>().prefix(namespace));
         let decoded = snapshot.range(&range).filter_map(|(key, entry)| {
@@ -190,15 +190,15 @@ impl Objects {
         self.replace(object, Target::Main).await
     }
 
-    /// Changes an object that is still as it was `seen`, which need not be all of it: the views of controllers leave out
-    /// what nobody decides by.
+    /// Modifies an object if it is unchanged since it was `seen`. `seen` may be partial: the controllers' views omit
+    /// fields that they do not use.
     pub async fn amend<T: Resource>(&self, seen: &T, change: impl FnOnce(&mut T)) -> Result<(), Status> {
         let meta = seen.metadata();
         let (namespace, name) = (meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref());
         let stored = self.get::<T>(namespace, name.unwrap_or_default()).await?;
-        // Without a stored one the write finds out, and says so.
+        // If the object is missing, the write detects and reports that.
         let mut whole = stored.unwrap_or_else(|| seen.clone());
-        // One that was written since is refused by its version, and one made anew by its uid.
+        // A modified object is rejected by its resource version, and a recreated one by its UID.
         whole.metadata_mut().resource_version.clone_from(&meta.resource_version);
         whole.metadata_mut().uid.clone_from(&meta.uid);
         change(&mut whole);
@@ -234,22 +234,22 @@ impl Objects {
         self.delete_object(registry::kind_of::<T>(), namespace, name, options, Commit::Write).await.map(drop)
     }
 
-    /// [`Objects::create`] for many at once: the writes share Raft entries. Answers are in the order given.
+    /// Like [`Objects::create`], for a batch: the writes share Raft entries. Results are in input order.
     pub async fn create_many<T: Resource>(&self, objects: Vec<T>) -> Vec<Result<T, Status>> {
         join_all(objects.into_iter().map(|object| self.create(object))).await
     }
 
-    /// [`Objects::update`] for many at once.
+    /// Like [`Objects::update`], for a batch.
     pub async fn update_many<T: Resource>(&self, objects: &[T]) -> Vec<Result<T, Status>> {
         join_all(objects.iter().map(|object| self.update(object))).await
     }
 
-    /// [`Objects::update_status`] for many at once.
+    /// Like [`Objects::update_status`], for a batch.
     pub async fn update_status_many<T: Resource>(&self, objects: &[T]) -> Vec<Result<T, Status>> {
         join_all(objects.iter().map(|object| self.update_status(object))).await
     }
 
-    /// Writes down the range of Service addresses where that was not done yet, so that snapshots have it.
+    /// Records the range of Service addresses if it is not stored yet, so that snapshots include it.
     pub async fn note_service_range(&self) -> Result<(), Status> {
         if ServiceRange::stored(&self.store.snapshot()).is_none() {
             self.propose(self.policy.service_range.note()).await?;
@@ -268,13 +268,13 @@ impl Objects {
         }
     }
 
-    /// The state after a transaction that another write got ahead of.
+    /// The state after a transaction that lost to a concurrent write.
     async fn caught_up(&self, response: &TxnResponse) -> Result<Snapshot, Status> {
         self.store.wait_applied(response.revision, CATCH_UP).await.map_err(|error| read_failed(&error))
     }
 
-    /// The state for the next try of a write whose try of this number was overtaken, at `newer`. Of many who write one object
-    /// one wins each round, so after some rounds they wait, each for another time.
+    /// The state for the next attempt after attempt `tried` conflicted at `newer`. Only one of many concurrent writers
+    /// wins each round, so later attempts back off for a random time.
     async fn give_way(&self, tried: usize, newer: Snapshot) -> Snapshot {
         if tried < TRIES_AT_ONCE {
             return newer;
@@ -285,8 +285,8 @@ impl Objects {
         self.store.snapshot()
     }
 
-    /// Whether the key still holds what was written at `modified`; else the newest state. A write that finds nothing to do proposes
-    /// nothing, so only this tells that its member did not lag.
+    /// Checks that the key is still at revision `modified`; else returns the newest state. A no-op write proposes
+    /// nothing, so only this check shows that the member was not lagging.
     async fn is_unchanged(&self, key: &[u8], modified: Revision) -> Result<Result<(), Snapshot>, Status> {
         let newest = self.linearizable().await?;
         Ok(if newest.get(key).is_some_and(|now| now.modified == modified) { Ok(()) } else { Err(newest) })
@@ -301,7 +301,7 @@ impl Objects {
 /// How long a member waits for a revision that the leader has already committed.
 const CATCH_UP: Duration = Duration::from_secs(3);
 
-/// A new UUID. Its randomness is that of the thread's own generator, which asks the kernel for a seed now and then.
+/// A random UUID from the thread-local generator, which the kernel reseeds periodically.
 pub fn new_uid() -> String {
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
@@ -310,7 +310,7 @@ fn typed<T: Resource>(written: Written) -> T {
     written.object.take::<T>().expect("a write returns an object of the kind it was given")
 }
 
-/// The object as it was decoded or has become, with its resourceVersion.
+/// Sets the object's resourceVersion.
 fn at_revision(mut object: Box<dyn Object>, revision: Option<Revision>) -> Box<dyn Object> {
     object.meta_mut().resource_version = revision.map(|revision| revision.0.to_string());
     object
@@ -321,7 +321,7 @@ pub fn decode_stored(kind: &Kind, entry: &Entry) -> Result<Box<dyn Object>, Stat
     kind.decode_stored(&entry.value, entry.modified.0).map_err(|error| corrupt(&error))
 }
 
-/// The same as far as rows of tables and field selectors need it.
+/// Decodes only the parts of a stored object that Table rows and field selectors need.
 pub fn decode_row(kind: &Kind, entry: &Entry) -> Result<Box<dyn Object>, Status> {
     kind.decode_row(&entry.value, entry.modified.0).map_err(|error| corrupt(&error))
 }

@@ -2,12 +2,12 @@
 
 use isopod_spec::status::{Reason, Status};
 
-/// True when the object is not there (any more).
+/// True if the object does not exist.
 pub fn is_gone(status: &Status) -> bool {
     status.reason == Reason::NotFound
 }
 
-/// True when the object is another one, or another version, than the decision was made on.
+/// True if the object was replaced or modified since it was read.
 pub fn is_conflict(status: &Status) -> bool {
     status.reason == Reason::Conflict
 }
@@ -23,7 +23,7 @@ pub fn is_namespace_going(status: &Status) -> bool {
     causes.into_iter().any(|cause| cause.reason == "NamespaceTerminating")
 }
 
-/// A delete that finds nothing, or something newer, has nothing left to do.
+/// Treats a delete that finds no object, or a newer one, as complete.
 pub fn settled(deleted: Result<(), Status>) -> Result<(), Status> {
     deleted.or_else(|status| if is_gone(&status) || is_conflict(&status) { Ok(()) } else { Err(status) })
 }

@@ -20,7 +20,7 @@ pub fn write_partial(out: &mut Vec<u8>, api_version: &str, value: &[u8], revisio
     out.push(b'}');
 }
 
-/// The same with nothing but its name, namespace and uid.
+/// Like [`write_partial`], with only the name, namespace and UID.
 pub fn write_names(out: &mut Vec<u8>, api_version: &str, value: &[u8], revision: Option<Revision>) {
     let MetadataView { name, namespace, uid, .. } = MetadataView::of(value);
     let names = serde_json::json!({ "metadata": { "name": name, "namespace": namespace, "uid": uid } });
@@ -40,7 +40,7 @@ fn put(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("a Vec takes every write");
 }
 
-/// What the store's index says of a value: each label of an object, and the node of a pod.
+/// The index terms of a stored value: each label of an object, and the node of a pod.
 pub fn terms(key: &[u8], value: &[u8], say: &mut dyn FnMut(u64)) {
     if value.starts_with(STORED_PREFIX) {
         resource::visit_labels(value, |name, value| say(label_term(name, value)));
@@ -63,11 +63,11 @@ pub fn node_term(node: &str) -> u64 {
 
 /// The term of the objects that have this label.
 pub fn label_term(name: &str, value: &str) -> u64 {
-    // The same in every call, as an index needs it.
+    // Deterministic, as an index requires.
     BuildHasherDefault::<DefaultHasher>::default().hash_one((name, value))
 }
 
-/// The part of the metadata that generic code asks for, without decoding the rest of the object.
+/// The metadata fields that generic code needs, read without decoding the rest of the object.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MetadataView {
@@ -77,10 +77,10 @@ pub struct MetadataView {
     /// Its namespace; empty for cluster-scoped objects.
     #[serde(default)]
     pub namespace: String,
-    /// Tells it from another object of the same name.
+    /// Distinguishes it from another object of the same name.
     #[serde(default)]
     pub uid: String,
-    /// Counts the changes of what is wanted, in kinds that have it.
+    /// Counts changes to the desired state, in kinds that have one.
     #[serde(default)]
     pub generation: i64,
     /// Set while the object is being deleted.
@@ -96,7 +96,7 @@ impl MetadataView {
     }
 }
 
-/// Stored bytes that are no object of their kind.
+/// The error for stored bytes that are not a valid object of their kind.
 pub fn corrupt(error: &serde_json::Error) -> Status {
     Status::internal(format!("failed to decode a stored object: {error}"))
 }
@@ -109,9 +109,9 @@ pub fn try_decode<T: Resource>(entry: &Entry) -> Result<T, Status> {
     try_decode_part(entry, Part::WHOLE)
 }
 
-/// The same as far as `part` says.
+/// Like [`try_decode`], for the fields in `part` only.
 pub fn try_decode_part<T: Resource>(entry: &Entry, part: Part) -> Result<T, Status> {
-    // By the kind, so that the program has the decoder of each type once.
+    // Goes through the kind, so that the binary contains each type's decoder only once.
     let object = registry::kind_of::<T>().decode_part(&entry.value, entry.modified.0, part);
     Ok(object.map_err(|error| corrupt(&error))?.take().expect("a kind reads objects of its type"))
 }

@@ -5,26 +5,26 @@ use std::path::Path;
 
 use jiff::tz::TimeZone;
 
-/// Where systems keep it.
+/// Standard zoneinfo locations.
 const DIRECTORIES: [&str; 3] = ["/usr/share/zoneinfo", "/usr/lib/zoneinfo", "/etc/zoneinfo"];
-/// No zone's file is nearly as large.
+/// Maximum size of a zone file; real ones are far smaller.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Whether this machine knows zones, and none of this name.
+/// Whether this machine has zoneinfo, but no zone of this name.
 pub(crate) fn is_unknown_zone(name: &str) -> bool {
     let knows = |name| DIRECTORIES.iter().any(|directory| read(Path::new(directory), name).is_some());
     !matches!(name, "UTC" | "Etc/UTC") && !knows(name) && knows("UTC")
 }
 
-/// Zones that were asked for, read once.
+/// A cache of loaded time zones.
 #[derive(Debug, Default)]
 pub struct Zones {
     known: HashMap<String, TimeZone>,
 }
 
 impl Zones {
-    /// The zone of that name, UTC when there is no name; `None` when the machine does not know it. One that is unknown
-    /// is looked for again the next time, since somebody may install it.
+    /// The zone of that name, or UTC without a name; `None` if the machine lacks it. Misses are not cached, since the
+    /// zone may be installed later.
     pub fn get(&mut self, name: Option<&str>) -> Option<TimeZone> {
         let Some(name) = name.filter(|name| !matches!(*name, "UTC" | "Etc/UTC")) else {
             return Some(TimeZone::UTC);
@@ -38,7 +38,7 @@ impl Zones {
     }
 }
 
-/// A name was checked to stay in the directory when it was stored; it is checked again here, where it becomes a path.
+/// The name was checked for path traversal when it was stored; it is checked again here, where it becomes a path.
 fn read(directory: &Path, name: &str) -> Option<TimeZone> {
     let is_plain = |part: &str| !part.is_empty() && part != "." && part != "..";
     if !name.split('/').all(is_plain) {

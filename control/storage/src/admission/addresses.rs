@@ -19,15 +19,15 @@ use super::Additions;
 /// Ports that a Service of type `NodePort` or `LoadBalancer` may have on every node.
 pub(crate) const NODE_PORTS: RangeInclusive<u16> = 30000..=32767;
 
-/// The start of a range, left to people who choose by hand as long as there is room elsewhere.
+/// The start of a range, reserved for static assignment as long as the rest has room.
 struct Band {
-    /// One of so many.
+    /// The band is this fraction of the range: one in `share`.
     share: u32,
-    /// At most.
+    /// The maximum size of the band.
     max: u32,
 }
 
-/// Upstream's bands: at least 16, so that a small range has one too.
+/// Minimum band size, as upstream, so that a small range has a band too.
 const BAND_MIN: u32 = 16;
 const ADDRESS_BAND: Band = Band { share: 16, max: 256 };
 const PORT_BAND: Band = Band { share: 32, max: 128 };
@@ -40,7 +40,7 @@ const PORT_KEYS: &str = "/registry/ranges/servicenodeports/";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServiceRange(Ipv4Net);
 
-/// A text that is no usable range.
+/// A string that is not a usable range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an IPv4 range with room for services, such as 10.43.0.0/16 (/8 to /28)")]
 pub struct InvalidRange(String);
@@ -66,18 +66,18 @@ impl ServiceRange {
         self.0
     }
 
-    /// The range that the cluster has [noted](Self::note), if it has.
+    /// The range that the cluster has [recorded](Self::note), if any.
     pub fn stored(state: &Snapshot) -> Option<ServiceRange> {
         std::str::from_utf8(&state.get(RANGE_KEY.as_bytes())?.value).ok()?.parse().ok()
     }
 
-    /// What makes this the cluster's range, unless it has one.
+    /// The transaction that records this as the cluster's range, unless it has one.
     pub fn note(self) -> Txn {
         let key = Bytes::from_static(RANGE_KEY.as_bytes());
         Txn { compares: vec![Compare::Absent(key.clone())], ops: vec![Op::Put(key, self.to_string().into())] }
     }
 
-    /// How many addresses can be given: all but the network's and the broadcast address.
+    /// The number of assignable addresses: all but the network and broadcast addresses.
     fn size(self) -> u32 {
         self.0.hostmask().to_bits() - 1
     }
@@ -98,18 +98,19 @@ impl ServiceRange {
     }
 }
 
-/// Why a Service could not get what it asks for.
+/// Why a Service's allocation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// A field asks for what it cannot have.
+    /// A field requests a value that it cannot have.
     Invalid(FieldErrors),
-    /// Nothing is left.
+    /// The range is exhausted.
     Full(&'static str),
 }
 
-/// Fills in addresses and ports of `service` and says what the transaction must claim and free.
+/// Assigns the addresses and ports of `service`, and returns the keys that the transaction must claim and free.
 ///
-/// `old` is the Service as stored, when this is an update; what it keeps of that is in `service` already. `seed` chooses among what is free.
+/// For an update, `old` is the stored Service; values retained from it are already in `service`. `seed` chooses among
+/// free values.
 pub(crate) fn assign(
     service: &mut Service,
     old: Option<&Service>,
@@ -138,7 +139,7 @@ fn assign_free(
     Ok(change(&held, &claims(service), &owner(service)))
 }
 
-/// What the transaction must free when the Service goes.
+/// The keys that the transaction must free when the Service is deleted.
 pub(crate) fn release(service: &Service) -> Additions {
     change(&claims(service), &BTreeSet::new(), "")
 }
@@ -185,7 +186,7 @@ fn needs_ports(service: &Service) -> bool {
     matches!(service_type(service), "NodePort" | "LoadBalancer")
 }
 
-/// Whether ports that name no node port are given one. A load balancer that wants none still has those that it names.
+/// Whether ports without a node port are assigned one. A load balancer that opts out keeps those that it specifies.
 fn is_given_ports(service: &Service) -> bool {
     let declines =
         service.spec.as_ref().and_then(|spec| spec.allocate_load_balancer_node_ports) == Some(false);
@@ -239,15 +240,15 @@ fn assign_ports(
     let (needed, gives) = (needs_ports(service), is_given_ports(service));
     let Some(spec) = service.spec.as_mut().filter(|_| needed) else { return Ok(()) };
     let free = |port: u16| is_free(&format!("{PORT_KEYS}{port}"));
-    // The same number may serve two protocols of one Service, so only what others own is taken.
+    // The same number may serve two protocols of one Service, so only other Services' ports count as taken.
     let ports = spec.ports.as_deref_mut().unwrap_or_default();
     let mut own: BTreeSet<u16> =
         ports.iter().filter_map(|port| u16::try_from(port.node_port?).ok()).collect();
-    // A port that is served by several protocols has one number on the nodes, too.
+    // A port that is served by several protocols gets the same node port for all.
     let named =
         ports.iter().filter_map(|port| Some((port.port, port.node_port.filter(|number| *number != 0)?)));
     let mut given_to: BTreeMap<i32, i32> = named.collect();
-    // Unless that number is another port's for this protocol.
+    // Unless another port already uses that node port for this protocol.
     let mut used: BTreeSet<_> = ports.iter().map(|port| (port.node_port, port.protocol.clone())).collect();
     let spec_path = Path::new("spec");
     let list = spec_path.child("ports");
@@ -290,7 +291,7 @@ fn assign_ports(
     Ok(())
 }
 
-/// A free offset below `size`: chosen by `seed` above the band that is left to people, else inside it.
+/// A free offset below `size`, chosen by `seed`: above the static band if possible, else inside it.
 fn pick(size: u32, band: &Band, seed: u32, free: impl Fn(u32) -> bool) -> Option<u32> {
     let band = (size / band.share).clamp(BAND_MIN.min(size), band.max.min(size));
     let from = |start: u32, length: u32| {

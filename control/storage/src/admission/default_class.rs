@@ -7,8 +7,8 @@ use isopod_spec::status::Status;
 
 use crate::stored::try_decode;
 
-/// The name of the newest class of kind `T` that has this annotation with the value `true`; of those as new the first by
-/// name. `None` if there is none.
+/// The name of the newest class of kind `T` that has this annotation set to `true`, with ties broken by name. `None` if
+/// there is none.
 pub(super) fn newest<T: Resource>(snapshot: &Snapshot, annotation: &str) -> Result<Option<String>, Status> {
     let range = KeyRange::prefix(registry::kind_of::<T>().prefix(None));
     let classes: Result<Vec<T>, Status> =

@@ -14,8 +14,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use super::Additions;
 use crate::stored::MetadataView;
 
-/// A custom object is written only under the definition that its kind was made of, and none is created while all are being
-/// deleted. `None` for built-in kinds.
+/// The compare that restricts a write to the CRD that its kind was compiled from. Rejects creates while the CRD is
+/// terminating. `None` for built-in kinds.
 pub(super) fn unchanged(
     snapshot: &Snapshot,
     kind: &Kind,
@@ -26,7 +26,7 @@ pub(super) fn unchanged(
     let key = registry::kind_of::<CustomResourceDefinition>().key("", name);
     let entry = snapshot.get(&key).ok_or_else(Status::no_such_resource)?;
     let compare = Compare::Modified(key.into(), entry.modified);
-    // The metadata may hold the whole definition once more, as an annotation: the usual update does not read it.
+    // Fast path that skips the metadata, which may contain a copy of the whole CRD as an annotation.
     if old.is_some() && kind.defined_in == Some(entry.modified.0) {
         return Ok(Some(compare));
     }

@@ -1,4 +1,4 @@
-//! Rejects ephemeral containers that cannot run beside the pod's containers, since they cannot be removed later.
+//! Rejects ephemeral containers that cannot run alongside the pod's containers, since they cannot be removed later.
 
 use isopod_raft_store::Snapshot;
 use isopod_spec::artifact::CLUSTER_REGISTRY;
@@ -13,7 +13,7 @@ use crate::stored::try_decode;
 const SPEC: Path<'static> = Path::new("spec");
 const DOCKER: &str = "docker";
 
-/// A new pod has none: they join one that runs.
+/// Rejects ephemeral containers in a new pod: they can only be added to a running one.
 pub(super) fn refuse_first(kind: &Kind, pod: &Pod) -> Result<(), Status> {
     let mut errors = FieldErrors::new();
     if added(pod, None).next().is_some() {
@@ -22,7 +22,7 @@ pub(super) fn refuse_first(kind: &Kind, pod: &Pod) -> Result<(), Status> {
     told(kind, pod, &errors)
 }
 
-/// Refuses what was added to `old` and cannot run.
+/// Rejects containers that were added since `old` and cannot run.
 pub(super) fn refuse(snapshot: &Snapshot, kind: &Kind, pod: &Pod, old: &Pod) -> Result<(), Status> {
     if added(pod, Some(old)).next().is_none() {
         return Ok(());
@@ -62,7 +62,7 @@ fn faults(pod: &Pod, old: &Pod, node: Option<&Node>) -> FieldErrors {
     errors
 }
 
-/// The ephemeral containers that `old` does not have, with their places.
+/// The ephemeral containers that `old` does not have, with their indexes.
 fn added<'p>(pod: &'p Pod, old: Option<&'p Pod>) -> impl Iterator<Item = (usize, &'p EphemeralContainer)> {
     fn all(pod: &Pod) -> impl Iterator<Item = &EphemeralContainer> {
         pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten())
@@ -71,13 +71,13 @@ fn added<'p>(pod: &'p Pod, old: Option<&'p Pod>) -> impl Iterator<Item = (usize,
     all(pod).enumerate().filter(move |(_, own)| !had(&own.name))
 }
 
-/// A node that does not say what it runs may run anything.
+/// A node that does not report its runtimes is assumed to support all.
 fn runs_docker(node: &Node) -> bool {
     let runtimes = node.status.as_ref().and_then(|status| status.runtime_handlers.as_ref());
     runtimes.is_none_or(|all| all.iter().any(|one| one.name.as_deref() == Some(DOCKER)))
 }
 
-/// Whether the container runs as WebAssembly, by the id that its node told.
+/// Whether the container runs as WebAssembly, according to the ID that its node reported.
 fn is_wasm(pod: &Pod, container: &str) -> bool {
     let status = pod.status.as_ref();
     let lists =

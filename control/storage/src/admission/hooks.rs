@@ -20,12 +20,12 @@ use super::{
 };
 use crate::stored::try_decode;
 
-/// What a hook knows of a write, besides its objects.
+/// The context of a write that a hook receives, apart from its objects.
 pub(super) struct Write<'a> {
     pub(super) policy: &'a Policy,
     pub(super) snapshot: &'a Snapshot,
     pub(super) kind: &'a Kind,
-    /// Chooses among what is free.
+    /// Chooses among free values.
     pub(super) seed: u32,
 }
 
@@ -33,13 +33,13 @@ pub(super) struct Write<'a> {
 pub(super) struct Hooks {
     group: &'static str,
     kind: &'static str,
-    /// Completes a new object, or refuses it. No other hook can change one, so only such kinds need a copy for another try.
+    /// Completes or rejects a new object. No other hook can modify one, so only such kinds need a copy for retries.
     pub(super) fill_in: Option<FillIn>,
-    /// Refuses a new object, or one that is to replace the old one given.
+    /// Validates a new object, or the replacement of the given old one.
     pub(super) check: Option<Check>,
-    /// Completes an object that is to replace the old one given, or refuses it.
+    /// Completes or rejects the replacement of the given old object.
     pub(super) update: Option<Update>,
-    /// Says what goes with an object that is removed.
+    /// Returns the additions to the transaction that removes an object.
     pub(super) delete: Option<fn(&Snapshot, &dyn Object) -> Additions>,
 }
 
@@ -101,7 +101,7 @@ fn new_pod(write: &Write<'_>, object: &mut dyn Object) -> Admitted {
     let key = registry::kind_of::<ServiceAccount>().key(&namespace, &account);
     let stored = snapshot.get(&key).map(try_decode::<ServiceAccount>).transpose()?;
     token_mount::add(pod, stored.as_ref(), seed.into());
-    // The default account is made by a controller shortly after the namespace; a pod need not wait for it.
+    // A controller creates the default account shortly after the namespace; a pod need not wait for it.
     if account == pods::DEFAULT_SERVICE_ACCOUNT {
         return Ok(Additions::default());
     }
@@ -132,13 +132,13 @@ fn service(write: &Write<'_>, object: &mut dyn Object, old: Option<&Service>) ->
     })
 }
 
-/// With a Service go its addresses, and the Endpoints of its name, whoever wrote them.
+/// Removing a Service also removes its addresses and the Endpoints of the same name, whoever wrote them.
 fn removed_service(snapshot: &Snapshot, object: &dyn Object) -> Additions {
     let Some(service) = object.get::<Service>() else { return Additions::default() };
     let mut additions = addresses::release(service);
     let key = registry::kind_of::<Endpoints>().key(object.namespace(), object.name());
     let Some(entry) = snapshot.get(&key) else { return additions };
-    // Those with an owner or a finalizer go the way that these say.
+    // Endpoints with an owner or a finalizer follow the normal deletion process.
     let is_free = |meta: ObjectMeta| meta.owner_references.is_none() && meta.finalizers.is_none();
     if try_decode::<Endpoints>(entry).is_ok_and(|endpoints| is_free(endpoints.metadata)) {
         additions.compares.push(Compare::Modified(key.clone().into(), entry.modified));

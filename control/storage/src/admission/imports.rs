@@ -1,6 +1,6 @@
 //! Warns about containers whose component has imports that nodes do not provide. Calling one of them traps.
 //!
-//! Only the cluster's own registry knows what its artifacts import.
+//! Imports are known only for artifacts in the cluster's own registry.
 
 use isopod_raft_store::Store;
 use isopod_registry::unmet_imports;
@@ -31,7 +31,7 @@ pub fn warnings(store: &Store, object: &dyn Object, is_new: bool) -> Vec<String>
     warnings
 }
 
-/// The pods that an object is or makes, and where in it they are described.
+/// The pod spec of a pod or of a workload's template, with its field path.
 pub fn pod_spec(object: &dyn Object) -> Option<(&'static str, &PodSpec)> {
     if let Some(pod) = object.get::<Pod>() {
         return Some(("spec", pod.spec.as_ref()?));

@@ -11,10 +11,10 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
 use super::default_class;
 
-/// Names the class as Ingresses did before `spec.ingressClassName`.
+/// The legacy annotation that predates `spec.ingressClassName`.
 const CLASS: &str = "kubernetes.io/ingress.class";
 
-/// Gives the Ingress its class, if it names none and there is a default; refuses one that names two.
+/// Assigns the default class, if there is one, to an Ingress without a class. Rejects an Ingress that names two.
 pub(super) fn admit(snapshot: &Snapshot, kind: &Kind, ingress: &mut Ingress) -> Result<(), Status> {
     let spec = ingress.spec.get_or_insert_default();
     let annotated = ingress.metadata.annotations.as_ref().and_then(|own| own.get(CLASS));

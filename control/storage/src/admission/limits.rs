@@ -17,7 +17,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::stored::try_decode;
 
-/// Tells the pod's author what was filled in.
+/// The annotation that lists the applied defaults.
 const NOTE: &str = "kubernetes.io/limit-ranger";
 
 /// The LimitRanges of a namespace.
@@ -26,7 +26,7 @@ pub(super) fn of(snapshot: &Snapshot, namespace: &str) -> Result<Vec<LimitRange>
     snapshot.range(&range).map(|(_, entry)| try_decode(entry)).collect()
 }
 
-/// Fills in what the containers of a new pod do not say. `Err` is the clause of a Forbidden answer.
+/// Applies default resources to the containers of a new pod. `Err` is the reason for a Forbidden response.
 pub(super) fn admit_pod(ranges: &[LimitRange], pod: &mut Pod) -> Result<(), String> {
     if ranges.is_empty() {
         return Ok(());
@@ -45,7 +45,7 @@ pub(super) fn admit_pod(ranges: &[LimitRange], pod: &mut Pod) -> Result<(), Stri
         containers().for_each(|container| ContainerResources::by(container).check(item, &mut faults));
     }
     items(ranges, "Pod").for_each(|item| ContainerResources::by_all(spec).check(item, &mut faults));
-    // More is known of the containers than when the class was found.
+    // The defaults may have changed the QoS class.
     pod.status.get_or_insert_default().qos_class = Some(qos::class(spec).as_str().to_owned());
     if !given.is_empty() {
         let note = format!("LimitRanger plugin set: {}", given.join("; "));
@@ -54,7 +54,7 @@ pub(super) fn admit_pod(ranges: &[LimitRange], pod: &mut Pod) -> Result<(), Stri
     outcome(faults)
 }
 
-/// Whether a claim may ask for so much. `Err` is the clause of a Forbidden answer.
+/// Checks that a claim's request is within the limits. `Err` is the reason for a Forbidden response.
 pub(super) fn admit_claim(ranges: &[LimitRange], claim: &PersistentVolumeClaim) -> Result<(), String> {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let requests = amounts(resources.and_then(|own| own.requests.as_ref()));
@@ -100,7 +100,7 @@ fn give(item: &LimitRangeItem, word: &str, container: &mut Container, given: &mu
     }
 }
 
-/// What a container, or a whole pod, asks for and may use.
+/// The requests and limits of a container or a whole pod.
 #[derive(Default)]
 struct ContainerResources {
     requests: BTreeMap<String, Amount>,
@@ -116,7 +116,7 @@ impl ContainerResources {
         }
     }
 
-    /// Containers run together, those of the initialization before them and one by one.
+    /// The sum over the containers, or the largest init container if that is more: those run first, one at a time.
     fn by_all(spec: &PodSpec) -> ContainerResources {
         let mut all = ContainerResources::default();
         for asked in spec.containers.iter().map(ContainerResources::by) {
@@ -164,7 +164,7 @@ impl ContainerResources {
 /// A bound of one resource in one direction.
 struct Bound<'i> {
     word: &'static str,
-    /// How a value compares that is not allowed.
+    /// The ordering of a value that violates the bound.
     beyond: Ordering,
     per: &'i str,
     name: &'i str,
@@ -181,7 +181,7 @@ impl<'i> Bound<'i> {
         })
     }
 
-    /// What is wrong: the first value must be there, and neither may be beyond.
+    /// The violation, if any: the first value must be present, and neither value may be beyond the bound.
     fn fault(
         &self,
         first: (&str, Option<&Amount>),
@@ -198,7 +198,7 @@ impl<'i> Bound<'i> {
     }
 }
 
-/// What can be read; validation has refused the rest.
+/// The quantities that parse; validation has rejected the rest.
 fn amounts(list: Option<&BTreeMap<String, Quantity>>) -> BTreeMap<String, Amount> {
     let readable =
         |(name, amount): (&String, &Quantity)| Some((name.clone(), Amount::try_from(amount).ok()?));

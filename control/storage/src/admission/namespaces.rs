@@ -1,4 +1,4 @@
-//! Refuses settings of a Namespace that look like a protection but would not be one.
+//! Rejects settings of a Namespace that look like a protection but would not be one.
 
 use isopod_routes::annotations::HOSTS;
 use isopod_routes::host;

@@ -1,6 +1,6 @@
 //! Warnings for pod settings that have no effect on a WebAssembly component.
 //!
-//! Only settings that ask for more than a component gets cause a warning. The sandbox satisfies restrictions such as
+//! Only settings that request more than a component gets cause a warning. The sandbox satisfies restrictions such as
 //! `runAsNonRoot` or `drop: [ALL]`; where a `hostPath` volume would bypass one, the node refuses the container.
 
 use std::cell::LazyCell;
@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Container, PodDNSConfig, PodSpec, SecurityConte
 
 use super::imports::pod_spec;
 
-/// A warning for each component of the cluster's registry of which more is asked than it can do.
+/// A warning for each component from the cluster's registry that has settings it cannot honour.
 pub fn warnings(store: &Store, object: &dyn Object) -> Vec<String> {
     let Some((place, spec)) = pod_spec(object) else { return Vec::new() };
     let snapshot = LazyCell::new(|| store.snapshot());

@@ -8,7 +8,7 @@ use isopod_raft_store::{Snapshot, Txn};
 use isopod_spec::resource::{Kind, Object, Target};
 use isopod_spec::status::Status;
 
-/// Warnings, and audit annotations, that are kept of one request.
+/// Maximum warnings, and maximum audit annotations, per request.
 const NOTES_MAX: usize = 128;
 /// Each is truncated to this length.
 const NOTE_BYTES_MAX: usize = 16 << 10;
@@ -44,7 +44,7 @@ pub struct Request<'a> {
     pub object: &'a dyn Object,
     /// The stored object; `None` for a create.
     pub old: Option<&'a dyn Object>,
-    /// Who writes.
+    /// The user who makes the write.
     pub requester: &'a Requester,
     /// Whether nothing will be stored.
     pub dry_run: bool,
@@ -100,7 +100,7 @@ struct Collected {
 }
 
 impl Notes {
-    /// Notes that are kept.
+    /// Notes that collect their input instead of discarding it.
     pub fn collecting() -> Notes {
         Notes(Some(Arc::default()))
     }

@@ -3,9 +3,9 @@
 use isopod_spec::core::pod::qos::{self, QosClass};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 
-/// Taints put on a node that is not well, and how many seconds a pod stays there by default: five minutes, as upstream,
-/// on a node that says itself that it is not ready, and no longer than it took to be sure on one that is lost. Pods live
-/// in the process of the node's agent, which is gone then.
+/// The taints of unhealthy nodes, and the default toleration for each in seconds. Five minutes, as upstream, if the
+/// node itself reports that it is not ready. None beyond the detection time if it is unreachable: pods run in the
+/// agent's process, which is then gone.
 const LOST_NODE_TAINTS: [(&str, i64); 2] =
     [("node.kubernetes.io/not-ready", 300), ("node.kubernetes.io/unreachable", 0)];
 
@@ -14,14 +14,14 @@ const MEMORY_TAINT: &str = "node.kubernetes.io/memory-pressure";
 /// The service account of a pod that names none.
 pub(crate) const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 
-/// Fills in what the pod leaves to the cluster.
+/// Fills in the cluster's defaults for the pod.
 pub(crate) fn complete(pod: &mut Pod) {
     let Some(spec) = pod.spec.as_mut() else { return };
     name_service_account(spec);
     tolerations(spec);
 }
 
-/// A manifest that is applied again names its own tolerations only: the pod keeps those that it was given.
+/// Retains the default tolerations when a manifest that lists only its own is applied again.
 pub(crate) fn tolerate_as_before(pod: &mut Pod, old: &Pod) {
     let Some((spec, before)) = pod.spec.as_mut().zip(old.spec.as_ref()) else { return };
     if spec.tolerations == before.tolerations {
@@ -34,7 +34,7 @@ pub(crate) fn tolerate_as_before(pod: &mut Pod, old: &Pod) {
     }
 }
 
-/// The service account of a completed pod.
+/// The service account of a pod whose defaults are filled in.
 pub(crate) fn service_account(pod: &Pod) -> &str {
     let named = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
     named.unwrap_or(DEFAULT_SERVICE_ACCOUNT)
@@ -50,8 +50,8 @@ fn name_service_account(spec: &mut PodSpec) {
     spec.service_account_name = Some(name);
 }
 
-/// A pod that asked for something is ready for other pods to take the rest: it may go where memory is short. To be called
-/// once its requests are complete.
+/// Lets a pod that is not BestEffort be scheduled on nodes under memory pressure. Call this after its requests are
+/// defaulted.
 pub(crate) fn tolerate_memory_pressure(spec: &mut PodSpec) {
     let any = |value: &Option<String>| value.as_deref().is_none_or(str::is_empty);
     let tolerated = spec.tolerations.iter().flatten().any(|own| {

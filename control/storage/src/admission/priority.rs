@@ -11,11 +11,11 @@ use k8s_openapi::api::scheduling::v1::PriorityClass;
 
 use crate::stored::try_decode;
 
-/// How every default class is stored: what has no such text need not be decoded.
+/// Every stored default class contains this text, so other classes need not be decoded.
 const DEFAULT_MARK: &str = r#""globalDefault":true"#;
 const PREEMPTS: &str = "PreemptLowerPriority";
 
-/// What a pod gets from its class.
+/// The values that a pod gets from its class.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Priority {
     class: String,
@@ -32,13 +32,13 @@ impl Priority {
         }
     }
 
-    /// Of a pod that names no class, where there is no default.
+    /// The priority of a pod without a class, if there is no default.
     fn none() -> Priority {
         Priority { class: String::new(), value: 0, policy: PREEMPTS.to_owned() }
     }
 }
 
-/// The priority of a pod of such a spec; `Ok(Err(…))` is the clause of a Forbidden answer.
+/// The priority for this pod spec; `Ok(Err(…))` is the reason for a Forbidden response.
 pub(super) fn find(snapshot: &Snapshot, spec: &PodSpec) -> Result<Result<Priority, String>, Status> {
     let Some(name) = spec.priority_class_name.as_deref().filter(|name| !name.is_empty()) else {
         let default = default_classes(snapshot)?.into_iter().min_by_key(|class| class.value);
@@ -48,14 +48,14 @@ pub(super) fn find(snapshot: &Snapshot, spec: &PodSpec) -> Result<Result<Priorit
     if let Some(entry) = snapshot.get(&key) {
         return try_decode::<PriorityClass>(entry).map(|class| Ok(Priority::of(&class)));
     }
-    // These are made shortly after the cluster, and again when somebody deletes them.
+    // System classes may be briefly missing: they are created shortly after the cluster, and again after a deletion.
     let system = SYSTEM.iter().find(|(system, _)| *system == name);
     let known =
         system.map(|(_, value)| Priority { class: name.to_owned(), value: *value, ..Priority::none() });
     Ok(known.ok_or_else(|| format!("no PriorityClass with name {name} was found")))
 }
 
-/// Gives a new pod its priority. `Err` is the clause of a Forbidden answer: the author may not choose another one.
+/// Sets a new pod's priority. `Err` is the reason for a Forbidden response: the pod may not specify a different one.
 pub(super) fn give(spec: &mut PodSpec, priority: Priority) -> Result<(), String> {
     let Priority { class, value, policy } = priority;
     let computed = "priority admission controller computed";
@@ -75,7 +75,7 @@ pub(super) fn give(spec: &mut PodSpec, priority: Priority) -> Result<(), String>
     Ok(())
 }
 
-/// Why a class cannot be the default: another one is.
+/// The reason to reject a default class if another default exists.
 pub(super) fn refuse_second_default(
     snapshot: &Snapshot,
     class: &PriorityClass,
@@ -95,7 +95,7 @@ fn default_classes(snapshot: &Snapshot) -> Result<Vec<PriorityClass>, Status> {
     let has_mark = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains(DEFAULT_MARK));
     let marked = snapshot.range(&range).filter(|(_, entry)| has_mark(&entry.value));
     let classes: Result<Vec<PriorityClass>, Status> = marked.map(|(_, entry)| try_decode(entry)).collect();
-    // The mark may also be a text in a description.
+    // The marker text may also occur in a description.
     Ok(classes?.into_iter().filter(|class| class.global_default == Some(true)).collect())
 }
 

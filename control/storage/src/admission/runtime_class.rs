@@ -11,7 +11,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 
 use crate::stored::try_decode;
 
-/// The class of a name. Those of a new cluster are made shortly after it; a pod need not wait for that.
+/// Looks up a class by name. The built-in classes are created shortly after the cluster; a pod need not wait for that.
 pub fn find(snapshot: &Snapshot, name: &str) -> Result<Option<RuntimeClass>, Status> {
     let stored =
         snapshot.get(&registry::kind_of::<RuntimeClass>().key("", name)).map(try_decode).transpose()?;
@@ -19,7 +19,7 @@ pub fn find(snapshot: &Snapshot, name: &str) -> Result<Option<RuntimeClass>, Sta
     Ok(stored.or_else(built_in))
 }
 
-/// Completes a new pod; `Ok(Err(…))` is the clause of a Forbidden answer.
+/// Applies the class to a new pod; `Ok(Err(…))` is the reason for a Forbidden response.
 pub(super) fn admit(snapshot: &Snapshot, spec: &mut PodSpec) -> Result<Result<(), String>, Status> {
     let Some(name) = runtime_class::of(spec) else { return Ok(give(spec, RuntimeClass::default())) };
     Ok(match find(snapshot, name)? {

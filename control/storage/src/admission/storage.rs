@@ -12,10 +12,10 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use super::default_class;
 use crate::stored::try_decode;
 
-/// By which older charts name a class.
+/// The legacy annotation with which older charts name a class.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// Gives the claim the class of its annotation, or else the default class, if it names none and there is one.
+/// If the claim names no class, assigns the class from its annotation, or else the default class if there is one.
 pub(super) fn give_class(snapshot: &Snapshot, claim: &mut PersistentVolumeClaim) -> Result<(), Status> {
     let spec = claim.spec.get_or_insert_default();
     if spec.storage_class_name.is_none() {
@@ -28,7 +28,7 @@ pub(super) fn give_class(snapshot: &Snapshot, claim: &mut PersistentVolumeClaim)
     Ok(())
 }
 
-/// A manifest that names the class by its annotation alone may be written again.
+/// Retains the class when a manifest that names it only by annotation is written again.
 pub(super) fn keep_class(claim: &mut PersistentVolumeClaim, old: &PersistentVolumeClaim) {
     let named = claim.metadata.annotations.as_ref().and_then(|own| own.get(CLASS_ANNOTATION));
     if let Some((spec, before)) = claim.spec.as_mut().zip(old.spec.as_ref())
@@ -39,7 +39,7 @@ pub(super) fn keep_class(claim: &mut PersistentVolumeClaim, old: &PersistentVolu
     }
 }
 
-/// Why the claim may not ask for more than before; `None` if it does not, or may.
+/// The reason to reject an increase of the claim's size; `None` if there is no increase, or it is allowed.
 pub(super) fn refuse_growth(
     snapshot: &Snapshot,
     claim: &PersistentVolumeClaim,

@@ -9,14 +9,14 @@ use k8s_openapi::api::core::v1::{
     VolumeMount, VolumeProjection,
 };
 
-/// Where programs look for their token.
+/// The standard mount path of the token.
 const PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// An hour, and some seconds by which the API server knows that a pod asks.
+/// An hour, plus a few seconds by which the API server recognizes a pod's request.
 const TOKEN_SECONDS: i64 = 3607;
 const VOLUME_PREFIX: &str = "kube-api-access-";
 const FILE_MODE: i32 = 0o644;
 
-/// Completes the pod; `account` is absent while a controller has not made it yet. `seed` chooses the volume's name.
+/// Adds them to the pod; `account` is `None` until a controller has created it. `seed` chooses the volume's name.
 pub(super) fn add(pod: &mut Pod, account: Option<&ServiceAccount>, seed: u64) {
     let Some(spec) = pod.spec.as_mut() else { return };
     if spec.image_pull_secrets.as_ref().is_none_or(Vec::is_empty) {
@@ -53,7 +53,7 @@ fn has_mount(container: &Container) -> bool {
     container.volume_mounts.iter().flatten().any(|mount| mount.mount_path == PATH)
 }
 
-/// Complete with its defaults: those of the client's part of the pod have been filled in before.
+/// The token volume with explicit defaults, since the rest of the pod has already been defaulted.
 fn volume(name: String) -> Volume {
     let token = ServiceAccountTokenProjection {
         path: "token".to_owned(),

@@ -7,7 +7,7 @@ use k8s_openapi::api::batch::v1::CronJob;
 
 use crate::time_zones::is_unknown_zone;
 
-/// Refuses a zone that `old` does not have already, if this machine knows others and not this one.
+/// Rejects a changed time zone that this machine's zoneinfo lacks. Without any zoneinfo, nothing is rejected.
 pub(super) fn refuse(kind: &Kind, object: &dyn Object, old: Option<&dyn Object>) -> Result<(), Status> {
     let zone = |job: &CronJob| job.spec.time_zone.clone();
     let had = old.and_then(|old| old.get::<CronJob>()).and_then(zone);

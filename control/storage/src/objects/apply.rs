@@ -11,15 +11,15 @@ use super::{Change, Commit, Objects, Ownership, Reach, Written};
 
 /// A configuration to be applied, checked against the schema of its kind.
 pub struct Configuration {
-    /// The object as far as the manager cares, as compact JSON.
+    /// The fields that the manager specifies, as compact JSON.
     pub json: String,
-    /// What to do about other managers' fields.
+    /// How to handle conflicts with other managers' fields.
     pub on_conflict: OnConflict,
 }
 
 impl Objects {
-    /// Applies to the object that is there; NotFound when none is. `may` decides from the stored object and the new
-    /// one.
+    /// Applies to the existing object; NotFound if there is none. `may` authorizes the change from the stored object to
+    /// the new one.
     pub async fn apply_to_stored(
         &self,
         change: &Change<'_>,
@@ -38,7 +38,7 @@ impl Objects {
         .await
     }
 
-    /// Makes the object that the configuration describes; AlreadyExists when there is one.
+    /// Creates the object that the configuration describes; AlreadyExists if there is one.
     pub async fn apply_as_new(
         &self,
         kind: &Arc<Kind>,
@@ -63,7 +63,7 @@ impl Objects {
             );
             return Err(Status::conflict(&**kind, name, &why));
         }
-        // As in a manifest that was read from another cluster.
+        // A manifest exported from another cluster may contain one.
         meta.resource_version = None;
         may(object.as_mut())?;
         self.create_owned(kind, namespace, object, &ownership, commit).await
@@ -98,7 +98,7 @@ fn refusal(kind: &Kind, place: (&str, &str), error: &ApplyError) -> Status {
     }
 }
 
-/// A configuration that is not of its kind's type.
+/// The error for a configuration that does not match its kind's schema.
 pub fn untyped(kind: &Kind, (namespace, name): (&str, &str), why: &str) -> Status {
     let version = match kind.group.as_str() {
         "" => format!("/{}", kind.version),

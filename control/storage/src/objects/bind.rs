@@ -50,13 +50,13 @@ fn attributes<'a>(namespace: &'a str, name: &'a str, commit: Commit) -> Attribut
 }
 
 impl Objects {
-    /// Gives a pod its node. A pod that has one already, or is being deleted, is a Conflict.
+    /// Assigns a node to a pod. A pod that already has one, or is being deleted, is a Conflict.
     pub async fn bind(&self, binding: &Binding) -> Result<Pod, Status> {
         self.bind_object(&binding.namespace, &binding.into(), Commit::Write).await.map(typed)
     }
 
-    /// [`Objects::bind`] for a pod as it was seen a moment ago: unless somebody has written it since, it need not be checked
-    /// again. What was seen need not be all of it.
+    /// Like [`Objects::bind`], for a recently read pod, which is not checked again unless it was modified since. `pod`
+    /// may be partial.
     pub async fn bind_seen(&self, pod: &Pod, node: &str) -> Result<(), Status> {
         let meta = &pod.metadata;
         let binding = Binding {
@@ -85,7 +85,7 @@ impl Objects {
         self.bind(&binding).await.map(drop)
     }
 
-    /// [`Objects::bind`] for many at once: the writes share Raft entries. Answers are in the order given.
+    /// Like [`Objects::bind`], for a batch: the writes share Raft entries. Results are in input order.
     pub async fn bind_many(&self, bindings: &[Binding]) -> Vec<Result<Pod, Status>> {
         join_all(bindings.iter().map(|binding| self.bind(binding))).await
     }

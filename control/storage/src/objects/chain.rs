@@ -67,7 +67,7 @@ pub struct Phases {
     pub calls_webhook: bool,
 }
 
-/// What a request does.
+/// The operation of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     /// Creates an object, or posts to a subresource such as `eviction`.
@@ -92,14 +92,14 @@ impl Operation {
     }
 }
 
-/// What rules match on.
+/// The request attributes that rules match on.
 #[derive(Debug, Clone, Copy)]
 pub struct Attributes<'a> {
     /// The resource, in the version of the request.
     pub kind: &'a Kind,
     /// The subresource, or empty.
     pub subresource: &'a str,
-    /// What the request does.
+    /// The operation.
     pub operation: Operation,
     /// Empty for cluster-scoped kinds.
     pub namespace: &'a str,
@@ -111,11 +111,11 @@ pub struct Attributes<'a> {
 
 /// A request with its objects as JSON.
 pub struct Review<'a> {
-    /// The handle through which the request writes. It knows the requester.
+    /// The handle through which the request writes. It holds the requester.
     pub objects: &'a Objects,
     /// The state on which the request is based.
     pub snapshot: &'a Snapshot,
-    /// What the request is about.
+    /// The request's attributes.
     pub attributes: Attributes<'a>,
     /// The request's body; null for a delete.
     pub object: Value,
@@ -153,13 +153,13 @@ impl Objects {
         assert!(self.chain.set(chain).is_ok(), "the admission chain is installed once");
     }
 
-    /// The same handle for an API request. Admission sees `requester`, and reports to `notes`.
+    /// A handle for an API request. Admission sees `requester`, and reports to `notes`.
     #[must_use]
     pub fn on_behalf_of(self, requester: Requester, notes: Notes) -> Objects {
         Objects { requester: Arc::new(requester), notes, ..self }
     }
 
-    /// Who writes through this handle.
+    /// The user who writes through this handle.
     pub fn requester(&self) -> &Requester {
         &self.requester
     }
@@ -185,7 +185,7 @@ impl Objects {
         Ok(self.mutate_and_validate(&mut review).await?.then_some(review.object))
     }
 
-    /// The same handle for the writes that carry out an admitted request, which policies and webhooks do not see.
+    /// A handle for the writes that carry out an admitted request, which policies and webhooks do not see.
     pub(super) fn without_dynamic(&self) -> Objects {
         Objects { skips_dynamic: true, ..self.clone() }
     }
@@ -199,8 +199,9 @@ impl Objects {
         dynamic.map(|dynamic| dynamic.phases(self, snapshot, attributes)).unwrap_or_default()
     }
 
-    /// The state from which a write begins, and whether it is the newest. A refusal on another state is checked again,
-    /// and a commit is conditional. That is no use to a dry run, and would call webhooks twice.
+    /// The initial state for a write, and whether it is the newest. A local snapshot normally suffices, since
+    /// rejections are rechecked and commits are conditional. A dry run never commits, and a retry would call webhooks
+    /// twice, so these use the newest state.
     pub(super) async fn first_look(&self, attributes: &Attributes<'_>) -> Result<(Snapshot, bool), Status> {
         let snapshot = self.store.snapshot();
         let phases = self.phases(&snapshot, attributes);

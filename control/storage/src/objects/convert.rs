@@ -34,7 +34,7 @@ pub struct ConversionWebhook {
     pub config: WebhookConversion,
 }
 
-/// What conversion needs of a CRD.
+/// The parts of a CRD that conversion needs.
 pub(super) struct Conversion {
     webhook: ConversionWebhook,
     storage: Kind,

@@ -14,7 +14,7 @@ use super::managed_fields::put_together;
 use super::{Commit, Objects, Ownership, TRIES_MAX, Written, at_revision, new_uid};
 use crate::admission::{self, Additions};
 
-/// Names that are tried for one `generateName` before the client is told.
+/// Maximum names tried for one `generateName` before the request fails.
 const NAMES_MAX: usize = 8;
 
 /// An object that only needs a free name.
@@ -22,12 +22,12 @@ struct Prepared {
     object: Box<dyn Object>,
     key: Bytes,
     value: Bytes,
-    /// The same in the storage version.
+    /// The encoded object in the storage version.
     stored: Bytes,
     additions: Additions,
 }
 
-/// What became of one try.
+/// The outcome of one attempt.
 enum Tried {
     Done(Box<Written>),
     NameTaken(Snapshot),
@@ -46,7 +46,7 @@ impl Objects {
         self.create_owned(kind, namespace, object, &Ownership::Updated, commit).await
     }
 
-    /// The same, with what is known of who owns the object's fields.
+    /// Like `create_object`, with explicit field ownership.
     pub(crate) async fn create_owned(
         &self,
         kind: &Arc<Kind>,
@@ -58,15 +58,15 @@ impl Objects {
         let attributes =
             Attributes { kind, subresource: "", operation: Operation::Create, namespace, name: "", commit };
         let (mut snapshot, mut is_current) = self.first_look(&attributes).await?;
-        // Managed fields of the object as the client sent it: a later try may begin with what the server has generated.
+        // Managed fields of the object as the client sent it: a retry may start from values that the server generated.
         let account = OnceLock::new();
         if self.phases(&snapshot, &attributes).mutates {
             object = Box::pin(self.mutate_new(&snapshot, attributes, object, (ownership, &account))).await?;
         }
         let names = if object.name().is_empty() { NAMES_MAX } else { 1 };
-        // A try fills in a name, addresses or defaults; the next one must start from what the client sent.
+        // An attempt fills in a name, addresses or defaults; the next one must start from the client's original.
         let mut draft = Draft::new(kind, object, names > 1);
-        // The same in each try: what an earlier one made of the object may name it.
+        // The UID is the same in each attempt, since values from an earlier attempt may refer to it.
         let (uid, mut names_tried) = (new_uid(), 0);
         for _ in 0..TRIES_MAX {
             let prepared =
@@ -77,7 +77,7 @@ impl Objects {
             };
             let prepared = match prepared {
                 Ok(prepared) => prepared,
-                // This member's state may lag; only the newest may refuse.
+                // This member's state may lag; only the newest state may reject.
                 Err(refusal) if is_current => return Err(refusal.status),
                 Err(refusal) => {
                     draft.put_back(refusal.object);
@@ -219,13 +219,13 @@ impl Objects {
     }
 }
 
-/// Why an object was not admitted, and the object as far as it got.
+/// An admission error, and the partially prepared object.
 struct Refusal {
     status: Status,
     object: Box<dyn Object>,
 }
 
-/// The object as the client sent it, kept for another try where a try changes it for good.
+/// The object as the client sent it, retained for retries if an attempt modifies it irreversibly.
 struct Draft {
     original: Option<Box<dyn Object>>,
     next: Option<Box<dyn Object>>,

@@ -20,27 +20,27 @@ use super::managed_fields::put_together;
 use super::{Commit, Objects, TRIES_MAX, at_revision, decode_stored};
 use crate::admission;
 
-/// What becomes of an object's dependents.
+/// The propagation policy for an object's dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
-    /// They go after the object: the default.
+    /// Dependents are deleted after the object: the default.
     Background,
-    /// They go first.
+    /// Dependents are deleted first.
     Foreground,
-    /// They stay, without their owner.
+    /// Dependents are kept, without their owner.
     Orphan,
-    /// The same, unless the object's finalizers say something else.
+    /// Like `Orphan`, unless the object's finalizers specify a policy.
     OrphanUnlessSaid,
 }
 
 /// How to delete.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
-    /// Seconds that the object may take to end; the kind's own default when absent. Pods only.
+    /// The grace period in seconds; the kind's default when absent. Pods only.
     pub grace_period_seconds: Option<i64>,
-    /// What becomes of dependents; what the object's finalizers say when absent.
+    /// The propagation policy; when absent, the object's finalizers decide.
     pub propagation: Option<Propagation>,
-    /// A deletion that has begun keeps its policy: a controller may not have seen what a person chose.
+    /// Whether a deletion in progress keeps its policy: a controller may not have seen a user's choice.
     pub keeps_earlier_policy: bool,
     /// Only if the object still has this uid.
     pub uid: Option<String>,
@@ -48,25 +48,25 @@ pub struct DeleteOptions {
     pub resource_version: Option<String>,
 }
 
-/// What became of the object.
+/// The result of a deletion.
 pub struct Deleted {
-    /// Its last state, or the state in which it lives on.
+    /// The object's last state, or its state while it is terminating.
     pub object: Box<dyn Object>,
-    /// The same, stored form.
+    /// The object's stored form.
     pub value: Bytes,
-    /// When that was, or when it was removed.
+    /// The revision of that state, or of the removal.
     pub revision: Revision,
-    /// Whether it is gone.
+    /// Whether the object was removed.
     pub gone: bool,
 }
 
-/// What a delete request does to an object.
+/// The effect of a delete request on an object.
 enum Step {
-    /// It goes now.
+    /// Remove it now.
     Remove,
-    /// It is marked and lives on.
+    /// Mark it as terminating.
     Mark(Box<dyn Object>),
-    /// It is being deleted already, and this request adds nothing.
+    /// It is already terminating, and this request changes nothing.
     Stand,
 }
 
@@ -210,7 +210,7 @@ fn plan(kind: &Kind, old: &dyn Object, options: &DeleteOptions, now: Timestamp) 
     Step::Mark(object)
 }
 
-/// The same for an object that is being deleted already; `None` when this request may go through as a first one.
+/// Plans for an object that is already terminating; `None` if this request can be treated as the first.
 fn plan_again(
     kind: &Kind,
     old: &dyn Object,
@@ -225,7 +225,7 @@ fn plan_again(
         return Some(Step::Stand);
     }
     let mut object = old.boxed_clone();
-    // Who waits for dependents that never go is freed by a deletion in the background.
+    // A background deletion unblocks an object that waits for dependents that are never deleted.
     let propagation = options.propagation.filter(|_| !options.keeps_earlier_policy);
     object.meta_mut().finalizers = finalizers(kind, old.meta(), propagation);
     let names =
@@ -244,7 +244,7 @@ fn plan_again(
     Some(Step::Mark(object))
 }
 
-/// A grace period, of which a century is as good as any longer one that no time can tell.
+/// A grace period, capped at a century so that the timestamp cannot overflow.
 fn span(seconds: i64) -> SignedDuration {
     SignedDuration::from_secs(seconds.clamp(0, 100 * 365 * 24 * 3600))
 }
@@ -261,12 +261,12 @@ fn mark(kind: &Kind, object: &mut dyn Object, grace: i64, now: Timestamp) {
     object.begin_deletion();
 }
 
-/// The finalizers that make the garbage collector do what the request asks for.
+/// The finalizers that make the garbage collector apply the requested propagation policy.
 fn finalizers(kind: &Kind, meta: &ObjectMeta, propagation: Option<Propagation>) -> Option<Vec<String>> {
     let propagation = if kind.is_collected { propagation } else { Some(Propagation::Background) };
     let is_said = meta.finalizers.iter().flatten().any(|own| own == ORPHAN || own == FOREGROUND);
     let wanted = match propagation {
-        // What an earlier request or the object's author chose stands.
+        // Keep the choice of an earlier request or of the object's author.
         None => return meta.finalizers.clone(),
         Some(Propagation::OrphanUnlessSaid) if is_said => return meta.finalizers.clone(),
         Some(Propagation::Background) => None,
@@ -282,7 +282,7 @@ fn is_held(object: &dyn Object) -> bool {
     object.meta().finalizers.as_ref().is_some_and(|own| !own.is_empty()) || object.holds_deletion()
 }
 
-/// Whether the update from `old` to `object` takes away the last thing that held a deleted object.
+/// Whether the update from `old` to `object` removes the last thing that blocked the object's deletion.
 pub(super) fn may_vanish(old: &dyn Object, object: &dyn Object) -> bool {
     let meta = old.meta();
     meta.deletion_timestamp.is_some()

@@ -3,7 +3,7 @@
 use isopod_raft_store::{ProposeError, ReadError};
 use isopod_spec::status::Status;
 
-/// A write that did not commit, or of which nobody knows.
+/// The status for a write that did not commit, or whose outcome is unknown.
 pub fn propose_failed(error: &ProposeError) -> Status {
     match error {
         ProposeError::TooLarge { max, .. } => Status::too_large(*max),
@@ -13,7 +13,7 @@ pub fn propose_failed(error: &ProposeError) -> Status {
     }
 }
 
-/// A read that could not be served.
+/// The status for a read that could not be served.
 pub fn read_failed(error: &ReadError) -> Status {
     Status::unavailable(error.to_string())
 }

@@ -13,22 +13,22 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{Commit, DeleteOptions, Objects, TRIES_MAX};
 
-/// Evictions that a budget remembers while their pods are still there.
+/// Maximum evictions that a budget records while their pods still exist.
 const DISRUPTED_MAX: usize = 2000;
-/// A budget that changed a moment ago has its numbers after so many seconds.
+/// The retry delay for a recently changed budget whose status is not yet updated.
 const RETRY_SECONDS: u32 = 10;
-/// Nobody knows when there will be more: the client is given no time, which it would wait in vain without telling its user.
+/// No `Retry-After`: it is unknown when the budget will allow an eviction, and the client would wait silently in vain.
 const NO_TIME: u32 = 0;
 const VIOLATES: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
-/// What a budget says to an eviction.
+/// A budget's decision on an eviction.
 #[derive(Debug, PartialEq)]
 enum Verdict {
-    /// The pod may go, and the budget is not charged.
+    /// The pod may be evicted without charging the budget.
     Free,
-    /// The pod may go once this status is written.
+    /// The pod may be evicted once this status is written.
     Charged(Box<PodDisruptionBudget>),
-    /// Not now, and why.
+    /// The eviction is denied for now, with the reason.
     Refused(Status),
 }
 
@@ -44,7 +44,7 @@ impl Objects {
     ) -> Result<Pod, Status> {
         let (kind, objects) = (registry::kind_of::<Pod>(), self.without_dynamic());
         for _ in 0..TRIES_MAX {
-            // The newest state: what was decided by this member's last request must be seen.
+            // Read the newest state, which must include this member's previous decision.
             self.linearizable().await?;
             let pod = self.get::<Pod>(namespace, name).await?;
             let pod = pod.ok_or_else(|| Status::not_found(&**kind, name))?;
@@ -63,7 +63,7 @@ impl Objects {
             }
             if commit == Commit::Write {
                 objects.mark_evicted(pod.clone(), &options).await?;
-                // The version that was asked for was the one that has been marked.
+                // The resource version precondition was already checked when the pod was marked.
                 options.resource_version = None;
             }
             objects.delete_object(kind, namespace, name, &options, commit).await?;
@@ -72,7 +72,7 @@ impl Objects {
         Err(Status::server_timeout(&**kind, "evict", 1))
     }
 
-    /// Marks the pod, again if somebody writes it meanwhile and it still meets the preconditions.
+    /// Marks the pod, retrying on conflict as long as it meets the preconditions.
     async fn mark_evicted(&self, mut pod: Pod, options: &DeleteOptions) -> Result<(), Status> {
         let kind = registry::kind_of::<Pod>();
         for _ in 0..TRIES_MAX {
@@ -88,8 +88,8 @@ impl Objects {
         Err(Status::server_timeout(&**kind, "evict", 1))
     }
 
-    /// Says in the status of a pod that it goes through no fault of its own, which a Job's `podFailurePolicy` may ask about. A
-    /// pod that is gone is no error; one that has changed is a conflict.
+    /// Records a disruption in a pod's status, which a Job's `podFailurePolicy` may match on. A deleted pod is not an
+    /// error; a modified one is a conflict.
     pub async fn mark_disrupted(&self, pod: &Pod, reason: &str, message: &str) -> Result<(), Status> {
         let mut pod = pod.clone();
         let conditions = pod.status.get_or_insert_default().conditions.get_or_insert_default();
@@ -156,7 +156,7 @@ fn covers(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     selector.is_some_and(|chosen| Selector::of(Some(chosen)).matches(pod.metadata.labels.as_ref()))
 }
 
-/// A pod that serves nobody may go as long as enough others do, or whenever the budget's author says so.
+/// An unready pod may be evicted if enough other pods are healthy, or always under the `AlwaysAllow` policy.
 fn spares_unready(budget: &PodDisruptionBudget, status: &PodDisruptionBudgetStatus) -> bool {
     let policy = budget.spec.as_ref().and_then(|spec| spec.unhealthy_pod_eviction_policy.as_deref());
     let (current, desired) = (status.current_healthy.unwrap_or(0), status.desired_healthy.unwrap_or(0));
@@ -200,7 +200,7 @@ mod tests {
         }
     }
 
-    /// A budget for these labels that wants two healthy pods and has `current`.
+    /// A budget for these labels that requires two healthy pods and has `current`.
     fn budget(label: Option<&str>, current: i32, policy: Option<&str>) -> PodDisruptionBudget {
         let selector = label.map(|label| LabelSelector {
             match_labels: Some([("app".to_owned(), label.to_owned())].into()),

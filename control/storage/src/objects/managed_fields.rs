@@ -11,16 +11,16 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{OBJECT_BYTES_MAX, Objects};
 
-/// How a write changes who owns what.
+/// How a write changes field ownership.
 #[derive(Debug, Clone)]
 pub(crate) enum Ownership {
-    /// Its manager owns what it changed.
+    /// Its manager owns the fields that it changed.
     Updated,
     /// As server-side apply has decided: `managedFields`, as JSON.
     Applied(Option<String>),
 }
 
-/// What is stored of an object when a try begins.
+/// The stored object at the start of an attempt.
 pub(super) struct Stored<'a> {
     /// Its managed fields.
     pub(super) managed: Option<&'a str>,
@@ -29,7 +29,7 @@ pub(super) struct Stored<'a> {
 }
 
 impl Objects {
-    /// Who writes through this handle, to objects of `kind`.
+    /// The field manager for this handle's writes to objects of `kind`.
     pub(crate) fn writer<'a>(&'a self, kind: &'a Kind, target: Target) -> Writer<'a> {
         Writer {
             manager: &self.manager,
@@ -41,7 +41,8 @@ impl Objects {
         }
     }
 
-    /// The account of a new object, from the object as its maker wanted it: what the server adds is nobody's.
+    /// The managed fields of a new object, from the object as the client sent it. Fields that the server adds have no
+    /// owner.
     pub(super) fn managed_fields_of_new(
         &self,
         kind: &Kind,
@@ -62,16 +63,16 @@ impl Objects {
     }
 }
 
-/// What a client sent of a changed object, where that is not all that will be stored.
+/// The parts of an updated object as the client sent them, where they differ from what will be stored.
 pub(super) struct Sent {
     /// Its managed fields.
     managed: Option<Vec<ManagedFieldsEntry>>,
-    /// The object with its defaults, of a kind that is given values.
+    /// The object with its defaults, for kinds to which the server assigns values.
     wanted: Option<Box<dyn Object>>,
 }
 
 impl Sent {
-    /// Takes it from an object that is not yet prepared.
+    /// Extracts them from an object that is not yet prepared.
     pub(super) fn take(kind: &Kind, object: &mut dyn Object, target: Target) -> Sent {
         let managed = object.meta_mut().managed_fields.take();
         let mut wanted = (target == Target::Main && kind.is_given_values).then(|| object.boxed_clone());
@@ -79,7 +80,7 @@ impl Sent {
         Sent { managed, wanted }
     }
 
-    /// The stored form of what the client answers for, unless that is all of `prepared`.
+    /// The stored form of the client's part of the object; `None` if that is all of `prepared`.
     fn own_part(&mut self, prepared: &dyn Object) -> Option<Vec<u8>> {
         let wanted = self.wanted.as_mut()?;
         wanted.meta_mut().clone_from(prepared.meta());
@@ -87,7 +88,7 @@ impl Sent {
     }
 }
 
-/// The account of a changed object, which is given with its stored form.
+/// The managed fields of an updated object, which is given with its stored form.
 pub(super) fn managed_fields_of_changed(
     writer: &Writer<'_>,
     kind: &Kind,
@@ -115,7 +116,7 @@ fn text(json: &[u8]) -> &str {
     std::str::from_utf8(json).expect("stored objects are JSON that this program wrote")
 }
 
-/// The stored form of an object with its account; 413 when the object is larger than one may be.
+/// The stored form of an object with its managed fields; 413 if the object exceeds the size limit.
 pub(super) fn put_together(plain: Vec<u8>, account: Option<&str>) -> Result<Bytes, Status> {
     if plain.len() > OBJECT_BYTES_MAX {
         return Err(Status::too_large(OBJECT_BYTES_MAX));

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 
-/// Objects of a store of their own, with the namespace `default`.
+/// Objects on a new store, with the namespace `default`.
 async fn objects() -> (Objects, TempDir) {
     let directory = tempfile::tempdir().expect("a temporary folder");
     let (store, driver) = Store::open(Config::new(directory.path())).await.expect("a fresh store");
@@ -47,7 +47,7 @@ fn pod(name: &str) -> Pod {
 
 #[tokio::test]
 async fn a_generated_name_that_is_taken_gives_way_to_another() {
-    /// Every number twice.
+    /// Returns each number twice.
     fn twice() -> u64 {
         static CALLS: AtomicU64 = AtomicU64::new(0);
         CALLS.fetch_add(1, Ordering::Relaxed) / 2
@@ -160,7 +160,7 @@ async fn a_pod_that_is_written_during_its_eviction_is_marked_all_the_same() {
             for number in 0..10 {
                 let mut pod = stored().await;
                 pod.metadata.annotations = Some([("n".to_owned(), number.to_string())].into());
-                // The eviction may come between.
+                // This may conflict with the eviction.
                 let _ = objects.update(&pod).await;
             }
         };

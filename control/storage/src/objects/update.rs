@@ -42,23 +42,23 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The object as stored when a try begins.
+/// The stored object at the start of an attempt.
 pub struct Current<'a> {
     /// The stored bytes and their revision.
     pub entry: &'a Entry,
-    /// The stored bytes without the account of who owns what.
+    /// The stored bytes without managed fields.
     pub plain: &'a [u8],
-    /// That account: `managedFields`, as JSON.
+    /// `managedFields`, as JSON.
     pub(crate) managed: Option<&'a str>,
     /// The object, decoded, with its resourceVersion.
     pub object: &'a dyn Object,
 }
 
-/// What a try wants to be stored.
+/// The object that an attempt proposes to store.
 pub struct Made {
     /// The object.
     pub(crate) object: Box<dyn Object>,
-    /// How it changes who owns what.
+    /// How the write changes field ownership.
     pub(crate) ownership: Ownership,
 }
 
@@ -68,19 +68,20 @@ impl From<Box<dyn Object>> for Made {
     }
 }
 
-/// Makes that of what is stored. Erased, so that the steps of an update are compiled once and not for each kind and caller.
+/// Builds the new object from the stored one. Type-erased, so that the update steps are compiled once and not for each
+/// kind and caller.
 type Make<'a> = dyn FnMut(&Current<'_>) -> Result<Made, Status> + Send + 'a;
 
-/// How much of the new object its maker writes anew.
+/// How much of the object an update may change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// Anything: the stored one is brought to today's spelling to be compared with it.
+    /// Anything: the stored object is normalized to the current canonical form for comparison.
     Whole,
     /// Its metadata; the rest is a copy of [`Current::object`].
     Metadata,
 }
 
-/// What one try decided.
+/// The decision of one attempt.
 struct Decided {
     old: Box<dyn Object>,
     written: Written,
@@ -88,17 +89,17 @@ struct Decided {
 }
 
 enum Step {
-    /// Nothing differs: the stored object stands.
+    /// Nothing changed, so nothing is written.
     Unchanged,
     /// This value is to be stored.
     Replace(Bytes, Additions),
-    /// The last thing that held a deleted object is gone.
+    /// Nothing blocks the terminating object's removal any more.
     Remove(Additions),
 }
 
 impl Objects {
-    /// Replaces an object by what `make` makes of the stored one. `make` runs again when another write came
-    /// between, so a resourceVersion that it insists on turns into a Conflict.
+    /// Replaces an object with the result of `make` on the stored one. `make` runs again after a concurrent write, so a
+    /// fixed resourceVersion results in a Conflict.
     pub async fn update_object(
         &self,
         change: &Change<'_>,
@@ -107,7 +108,7 @@ impl Objects {
         self.update_owned(change, Reach::Whole, &mut |current| make(current).map(Made::from)).await
     }
 
-    /// The same, but every field keeps its manager.
+    /// Like `update_object`, but every field keeps its manager.
     pub async fn update_unmanaged(
         &self,
         change: &Change<'_>,
@@ -122,7 +123,7 @@ impl Objects {
         self.update_owned(change, Reach::Whole, &mut make).await
     }
 
-    /// The same for a `make` that may decide about ownership itself, or that leaves most of the object alone.
+    /// Like `update_object`, for a `make` that may set field ownership itself, or that changes only part of the object.
     pub async fn update_owned(
         &self,
         change: &Change<'_>,
@@ -177,12 +178,12 @@ impl Objects {
         };
         let mut old = old.map_err(|error| corrupt(&error))?;
         if reach == Reach::Metadata {
-            // Its copy gets them too, and must not look changed for that.
+            // The copy gets defaults too, which must not count as a change.
             old.set_defaults();
         }
         let mut made = make(&Current { entry, plain: &plain, managed, object: old.as_ref() })?;
         let stored = Stored { managed, plain: &plain };
-        // A binding was reviewed as such.
+        // A binding was already reviewed as a Binding.
         let phases =
             if target == Target::Binding { Phases::default() } else { self.phases(snapshot, &attributes) };
         if phases.mutates {
@@ -237,7 +238,7 @@ impl Objects {
         Ok(Made { object, ownership: Ownership::Applied(account) })
     }
 
-    /// The object with the account of who owns what, as it is to be stored.
+    /// The stored form of the object, including managed fields.
     fn stored_form(
         &self,
         change: &Change<'_>,
@@ -253,7 +254,7 @@ impl Objects {
         put_together(plain, account.as_deref())
     }
 
-    /// `Err` is the state after another write came between.
+    /// `Err` is the state after a conflicting write.
     async fn commit(
         &self,
         change: &Change<'_>,

@@ -13,7 +13,7 @@ fn range() -> ServiceRange {
     "10.43.0.0/24".parse().expect("a range")
 }
 
-/// What assigning does, as `ip ports; +claimed -freed`.
+/// The result of an assignment, as `ip ports; +claimed -freed`.
 fn shown(service: &Service, old: Option<&Service>, taken: &[&str]) -> String {
     let mut service = service.clone();
     if let Some(old) = old {
