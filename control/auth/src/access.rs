@@ -26,13 +26,12 @@ use crate::oidc;
 use crate::rbac::{Policy, escalation};
 use crate::tokens::{SigningKey, Tokens};
 
-/// How long a refused caller waits for the index to reach the state that this member has: what was granted before the
-/// request counts.
+/// How long a denial waits for the index to catch up with this member's state, so that earlier grants take effect.
 const CATCH_UP: Duration = Duration::from_secs(1);
 /// How long a denial waits for a quorum to confirm this member's state.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Who may do what. Cloning costs a pointer.
+/// Authenticates and authorizes requests. Cheap to clone.
 #[derive(Clone)]
 pub struct Access {
     shared: Arc<Shared>,
@@ -43,16 +42,17 @@ struct Shared {
     tokens: Tokens,
     oidc: OnceLock<Arc<oidc::Authenticator>>,
     policy: ArcSwap<Policy>,
-    /// Never held while anything waits or can panic.
+    /// Never held across an await or code that can panic.
     pods: RwLock<Pods>,
-    /// The revision that policy and pods are of.
+    /// The revision that the policy and pods reflect.
     seen: watch::Sender<Revision>,
     /// See [`Access::is_synchronized`].
     synchronized: watch::Sender<bool>,
 }
 
 impl Access {
-    /// Decides by what is in the store now; [`Access::run`] keeps it up to date. Tokens are signed with `key`.
+    /// Builds the index from the store's current state; [`Access::run`] keeps it up to date. Tokens are signed with
+    /// `key`.
     pub fn new(store: Store, key: SigningKey) -> Access {
         let is_voter = store.members().borrow().voters.contains(&store.id());
         let access = Access {
@@ -121,18 +121,18 @@ impl Access {
         self.shared.store.snapshot()
     }
 
-    /// Makes tokens, and knows those that it made.
+    /// Issues and verifies ServiceAccount tokens.
     pub fn tokens(&self) -> &Tokens {
         &self.shared.tokens
     }
 
-    /// May the caller do this? Denies also where this member cannot tell.
+    /// Authorizes a request. Also denies if this member cannot confirm its state.
     pub async fn authorize(&self, identity: &Identity, attributes: &Attributes<'_>) -> Decision {
         let decision = self.try_authorize(identity, attributes).await;
         decision.unwrap_or_else(|status| Decision::Deny(status.message))
     }
 
-    /// May the caller do this? Clients take a denial as final, so one that an outdated state may have caused is a 503.
+    /// Authorizes a request. Clients treat a denial as final, so one that stale state may have caused becomes a 503.
     #[doc(hidden)]
     pub async fn try_authorize(
         &self,
@@ -149,7 +149,7 @@ impl Access {
         identity: &Identity,
         attributes: &Attributes<'_>,
     ) -> Result<Decision, Status> {
-        // The rules that a request hands on are checked later, where nothing can be waited for.
+        // The escalation check runs later and cannot wait, so requests that grant permissions confirm the state first.
         if !attributes.hands_on_rights() && self.allows(identity, attributes) {
             return Ok(Decision::Allow);
         }
@@ -162,7 +162,7 @@ impl Access {
         Ok(self.shared.decide(identity, attributes))
     }
 
-    /// The same, with the reason why when it may.
+    /// Authorizes a request, and returns the reason if it is allowed.
     pub async fn grant(&self, identity: &Identity, attributes: &Attributes<'_>) -> Option<String> {
         self.caught_up().await;
         self.shared.with_pods(identity, |pods| {
@@ -181,7 +181,7 @@ impl Access {
         rules
     }
 
-    /// Whether the caller has all of `rules`; `Err` is the clause of a Forbidden answer.
+    /// Checks that the caller has all of `rules`; `Err` is the reason for a Forbidden response.
     pub fn may_hand_on(
         &self,
         identity: &Identity,
@@ -194,17 +194,17 @@ impl Access {
         escalation::may_hand_on(&self.shared.policy.load(), identity, namespace, rules)
     }
 
-    /// The rules that a binding in `namespace` (empty: of the cluster) to this role hands on.
+    /// The rules that a binding to this role grants in `namespace` (empty for cluster-wide).
     pub fn rules_of(&self, role: &RoleRef, namespace: &str) -> Option<Arc<Vec<PolicyRule>>> {
         self.shared.policy.load().rules_of(role, namespace).cloned()
     }
 
-    /// Decides without waiting for anything.
+    /// Decides from the current index, without waiting.
     pub fn allows(&self, identity: &Identity, attributes: &Attributes<'_>) -> bool {
         self.shared.decide(identity, attributes) == Decision::Allow
     }
 
-    /// Waits for what this member has applied; false if the index has not reached it in time.
+    /// Waits for the index to reach this member's applied revision; false on timeout.
     pub async fn caught_up(&self) -> bool {
         let newest = self.shared.store.snapshot().revision();
         let mut seen = self.shared.seen.subscribe();
@@ -221,7 +221,7 @@ impl Shared {
         self.with_pods(identity, |pods| authorize::authorize(&self.policy.load(), pods, identity, attributes))
     }
 
-    /// Only nodes' rights depend on pods.
+    /// Only nodes' permissions depend on pods.
     fn with_pods<T>(&self, identity: &Identity, decide: impl FnOnce(&Pods) -> T) -> T {
         match identity.node() {
             Some(_) => decide(&self.pods.read().unwrap_or_else(PoisonError::into_inner)),

@@ -2,7 +2,7 @@
 
 use http::Method;
 
-/// What a request wants to do, in the words of Kubernetes' authorization API.
+/// A request's attributes, as in Kubernetes' authorization API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attributes<'a> {
     /// An API object or collection.
@@ -17,7 +17,7 @@ pub enum Attributes<'a> {
 }
 
 impl Attributes<'_> {
-    /// Whether it may give somebody rights: a write of a role or of a binding.
+    /// Whether the request may grant permissions: a write of a role or a binding.
     pub(crate) fn hands_on_rights(&self) -> bool {
         matches!(
             self,
@@ -27,11 +27,11 @@ impl Attributes<'_> {
     }
 }
 
-/// What is done with which objects.
+/// The verb and target of a resource request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ResourceAttributes<'a> {
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or a verb that only rules
-    /// know (`bind`, `escalate`, `impersonate`).
+    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or a verb that exists only in
+    /// RBAC rules (`bind`, `escalate`, `impersonate`).
     pub verb: &'a str,
     /// API group, empty for core.
     pub group: &'a str,
@@ -45,18 +45,19 @@ pub struct ResourceAttributes<'a> {
     pub name: &'a str,
     /// The node to whose pods a list or watch is narrowed, or empty.
     pub of_node: &'a str,
-    /// Only metadata is answered with.
+    /// Whether the response contains only metadata.
     pub metadata_only: bool,
 }
 
-/// The API group by which roles name the routes below [`PREFIX`].
+/// The API group under which RBAC rules refer to the routes below [`PREFIX`].
 pub const GROUP: &str = "isopod.dev";
 
 /// The prefix of Isopod's own API routes.
 pub const PREFIX: &str = "/isopod/v1/";
 
-/// What a request asks, as roles name it: `<resource>/<name>/<subresource>` of the group `isopod.dev`. These are no paths to
-/// roles, since one that allows all paths is taken to allow nothing secret, and a snapshot holds everything.
+/// Maps a request to RBAC attributes: `<resource>/<name>/<subresource>` of the group `isopod.dev`. These routes are not
+/// non-resource URLs, because a role that allows all URLs is assumed to expose no secrets, and a snapshot contains
+/// everything.
 pub fn of_isopod_path<'a>(method: &Method, path: &'a str) -> ResourceAttributes<'a> {
     let mut words = path.strip_prefix(PREFIX).unwrap_or(path).splitn(3, '/');
     let mut word = || words.next().unwrap_or_default();

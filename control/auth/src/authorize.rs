@@ -9,19 +9,19 @@ use crate::identity::{Identity, MASTERS};
 use crate::node::{self, Pods};
 use crate::rbac::Policy;
 
-/// The answer.
+/// An authorization decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Go on.
+    /// Allow the request.
     Allow,
-    /// Refuse, with the sentence that the client reads after `… is forbidden: `.
+    /// Deny the request, with the message that follows `… is forbidden: `.
     Deny(String),
 }
 
 /// Paths that anybody may read.
 const PUBLIC: &[&str] = &["/healthz", "/livez", "/readyz", "/version"];
 
-/// Why `identity` may do it; `None` when it may not.
+/// The reason why the request is allowed; `None` if it is denied.
 pub(crate) fn grant(
     policy: &Policy,
     pods: &Pods,
@@ -42,8 +42,8 @@ pub(crate) fn grant(
     policy.grant(identity, attributes).map(|grant| grant.to_string())
 }
 
-/// Decides, as [`grant`] does, without saying why. Denials word themselves as Kubernetes does:
-/// `User "u" cannot list resource "pods" in API group "" in the namespace "n"`.
+/// Like [`grant`], without the reason for an allow. Denials use Kubernetes' wording: `User "u" cannot list resource
+/// "pods" in API group "" in the namespace "n"`.
 pub(crate) fn authorize(
     policy: &Policy,
     pods: &Pods,

@@ -29,41 +29,41 @@ use x509_parser::prelude::{AttributeTypeAndValue, FromDer as _, X509Certificatio
 pub use self::material::Material;
 use self::version::Version;
 
-/// How long the authority itself is valid: ten years, as kubeadm's.
+/// Validity of the CA certificate: ten years, as in kubeadm.
 const CA_LIFE: Duration = Duration::from_secs(3650 * 24 * 3600);
-/// How long an issued certificate is valid unless it is said otherwise: a year, as kubeadm's.
+/// Default validity of an issued certificate: one year, as in kubeadm.
 pub const LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Certificates begin so long ago, so that clocks may differ a little; those that last for less than an hour begin later,
-/// since whoever renews them looks at both ends.
+/// Certificates are backdated by this much to tolerate clock skew, but by at most half their lifetime, since renewal is
+/// scheduled from both ends of the validity period.
 const BACKDATE: Duration = Duration::from_secs(600);
 
-/// What the names of members end with in their certificates.
+/// The DNS suffix of member names in certificates.
 const PEER_DOMAIN: &str = ".isopod.internal";
 
-/// Why a certificate could not be made or read.
+/// Why a certificate could not be created or read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file system refused.
+    /// A file system error.
     #[error("cannot access {path}")]
     Io {
         /// File or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// A stored file is not what it should be.
+    /// A stored file is corrupt.
     #[error(
         "{path} is damaged; restore it, or remove the pki directory to create a new CA (every kubeconfig and node then needs new certificates)"
     )]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What the parser said.
+        /// The parser's error.
         #[source]
         source: rcgen::Error,
     },
-    /// A certificate could not be made.
+    /// A certificate could not be created.
     #[error("failed to create a certificate")]
     Make(#[from] rcgen::Error),
 }
@@ -71,27 +71,27 @@ pub enum Error {
 /// Why a signing request is not signed.
 #[derive(Debug, thiserror::Error)]
 pub enum Unsigned {
-    /// It is no request, or was not signed with its own key.
+    /// The request is malformed, or not signed with its own key.
     #[error("cannot parse the request: {0}")]
     Request(#[from] rcgen::Error),
-    /// Its subject has another form.
+    /// The subject has an unsupported format.
     #[error("cannot parse the request's subject")]
     Unreadable,
     /// The subject has no common name.
     #[error("the request's subject has no common name")]
     Nobody,
-    /// Programs differ in which of them they show.
+    /// The subject has several common names; programs differ in which one they show.
     #[error("the request has more than one common name")]
     Names,
-    /// Who had such a certificate would be taken for a part of the cluster.
+    /// The subject is reserved: the certificate's holder would pass as a cluster component.
     #[error("{0:?}: names that begin with \"system:\" are reserved")]
     Reserved(String),
-    /// `rcgen` writes one organization only.
+    /// The subject has several organizations; `rcgen` writes only one.
     #[error("the request names more than one group (organization), which is not supported")]
     Groups,
 }
 
-/// Whom a client certificate names.
+/// The subject of a client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
     /// Common name: the user.
@@ -101,7 +101,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// The person who runs the cluster.
+    /// The cluster administrator.
     pub fn admin() -> Subject {
         Subject { user: "isopod-admin".into(), groups: vec![crate::identity::MASTERS.into()] }
     }
@@ -111,17 +111,18 @@ impl Subject {
         Subject { user: format!("system:node:{name}"), groups: vec![crate::identity::NODES.into()] }
     }
 
-    /// A member among its peers.
+    /// A member, in connections to its peers.
     pub fn peer(member: u64) -> Subject {
         Subject { user: format!("system:member:{member}"), groups: vec![crate::identity::MEMBERS.into()] }
     }
 
-    /// A member, when it asks a node. The API grants this nothing: a node says itself where it is, and may name a member.
+    /// A member, as a client of nodes. The API grants this subject nothing, because a node reports its own address and
+    /// could point it at a member.
     pub fn towards_nodes() -> Subject {
         Subject { user: "system:isopod".into(), groups: vec![isopod_spec::node::CALLERS.into()] }
     }
 
-    /// A member, when it asks the API of another.
+    /// A member, as a client of another member's API.
     pub fn member() -> Subject {
         Subject { user: "system:isopod".into(), groups: vec![crate::identity::MASTERS.into()] }
     }
@@ -137,12 +138,12 @@ pub struct IssuedCertificate {
 }
 
 impl IssuedCertificate {
-    /// The certificate as TLS wants it.
+    /// The certificate in DER, for TLS.
     pub fn certificate_der(&self) -> CertificateDer<'static> {
         CertificateDer::from_pem_slice(self.certificate_pem.as_bytes()).expect("PEM that rcgen wrote")
     }
 
-    /// The key as TLS wants it.
+    /// The key in DER, for TLS.
     pub fn key_der(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes()).expect("PEM that rcgen wrote")
     }
@@ -159,7 +160,7 @@ struct Shared {
 }
 
 impl CertificateAuthority {
-    /// Reads the authority from `<data>/pki`, or makes it there on first start.
+    /// Reads the authority from `<data>/pki`, or creates it there on first start.
     pub fn load_or_create(data_dir: &Path) -> Result<CertificateAuthority, Error> {
         Material::finish_writing(data_dir)?;
         if let Some(authority) = CertificateAuthority::load(data_dir)? {
@@ -193,17 +194,17 @@ impl CertificateAuthority {
         self.material().write(data_dir)
     }
 
-    /// A new authority that lives in memory only.
+    /// Generates an authority in memory only.
     pub fn generate() -> Result<CertificateAuthority, Error> {
         let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         CertificateAuthority::received(authority("isopod-ca").self_signed(&pair)?.pem(), pair.serialize_pem())
     }
 
-    /// A new CA to follow this one. This one signs its cross-certificate, so clients that trust only this one accept
-    /// what the new one issues.
+    /// Generates the next CA. This one signs its cross-certificate, so clients that trust only this one accept the
+    /// certificates that the new one issues.
     pub fn successor(&self) -> Result<Material, Error> {
         let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-        // A name of its own keeps path building simple for every TLS library.
+        // A distinct name keeps path building simple for every TLS library.
         let id = AuthorityHash(Sha256::digest(pair.public_key_raw()).into()).to_string();
         let mut params = authority(&format!("isopod-ca-{}", &id[..8]));
         let certificate_pem = params.self_signed(&pair)?.pem();
@@ -227,14 +228,14 @@ impl CertificateAuthority {
         self.0.first.last()
     }
 
-    /// How often it was replaced since it was loaded.
+    /// How many times the CA was replaced since it was loaded.
     pub fn version(&self) -> usize {
         *self.0.changed.borrow()
     }
 
-    /// Waits until its version is another than `version`.
+    /// Waits until the version differs from `version`.
     pub async fn changed_since(&self, version: usize) {
-        // The sender lives in `self`.
+        // The sender is in `self`, so this cannot fail.
         let _ = self.0.changed.subscribe().wait_for(|now| *now != version).await;
     }
 
@@ -243,12 +244,12 @@ impl CertificateAuthority {
         &self.current().material
     }
 
-    /// What clients trust, PEM: the authority's certificate, followed during a rotation by the previous one.
+    /// The trust bundle, PEM: the authority's certificate, followed during a rotation by the previous one.
     pub fn certificate_pem(&self) -> &str {
         &self.material().certificate_pem
     }
 
-    /// The certificate that signs, as TLS wants it.
+    /// The signing certificate in DER, for TLS.
     pub fn certificate_der(&self) -> CertificateDer<'static> {
         self.trusted()[0].clone()
     }
@@ -258,7 +259,7 @@ impl CertificateAuthority {
         &self.current().trusted
     }
 
-    /// When the certificate that signs expires.
+    /// When the signing certificate expires.
     pub fn expires_at(&self) -> Timestamp {
         self.current().expires_at
     }
@@ -309,8 +310,8 @@ impl CertificateAuthority {
         self.sign(client(subject, life))
     }
 
-    /// A client certificate for the key and the subject of a signing request, PEM. What else the request wishes for is left
-    /// out.
+    /// Issues a client certificate, PEM, for the key and subject of a signing request. Other requested fields are
+    /// ignored.
     pub fn sign_client_request(&self, request_pem: &str, life: Duration) -> Result<String, Unsigned> {
         let request = CertificateSigningRequestParams::from_pem(request_pem)?;
         let subject = subject_of(request_pem)?;
@@ -393,7 +394,7 @@ fn client(subject: &Subject, life: Duration) -> CertificateParams {
     params
 }
 
-/// Whom a signing request names.
+/// The subject of a signing request.
 fn subject_of(request_pem: &str) -> Result<Subject, Unsigned> {
     let (_, pem) = parse_x509_pem(request_pem.as_bytes()).map_err(|_| Unsigned::Unreadable)?;
     let (_, request) = X509CertificationRequest::from_der(&pem.contents).map_err(|_| Unsigned::Unreadable)?;
@@ -417,7 +418,8 @@ fn subject_of(request_pem: &str) -> Result<Subject, Unsigned> {
     }
 }
 
-/// The name in a member's certificate, whatever its address is: whoever connects to a member knows whom it wants.
+/// The name in a member's certificate. It is independent of the address, since a peer knows which member it is
+/// dialling.
 pub fn peer_name(member: u64) -> String {
     format!("member-{member}{PEER_DOMAIN}")
 }
@@ -429,7 +431,7 @@ fn valid_for(mut params: CertificateParams, life: Duration) -> CertificateParams
     params
 }
 
-/// Reads such a file; `None` when there is none.
+/// Reads a private file; `None` if it does not exist.
 pub fn read_private(path: &Path) -> Result<Option<String>, Error> {
     match fs::read_to_string(path) {
         Ok(content) => Ok(Some(content)),

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// The user of a caller who showed no identity.
+/// The user name of a caller without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
-/// The group of every caller who showed a valid identity.
+/// The group of all authenticated callers.
 pub const AUTHENTICATED: &str = "system:authenticated";
-/// The group of every caller who did not.
+/// The group of all anonymous callers.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The group of all service accounts; those of one namespace are in `system:serviceaccounts:<namespace>` too.
 pub const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
@@ -25,28 +25,28 @@ pub const MEMBERS: &str = "system:members";
 /// A caller, after authentication.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The user name, `system:anonymous` when nothing was shown.
+    /// The user name; `system:anonymous` without credentials.
     pub user: String,
     /// The groups, `system:unauthenticated` alone for an anonymous caller.
     pub groups: Vec<String>,
-    /// Tells the user from another of the same name, where users have such a thing; else empty.
+    /// Distinguishes the user from another of the same name; empty if the user has no UID.
     pub uid: String,
-    /// What else is known, by key.
+    /// Additional attributes, by key.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
-/// The user that a service account is.
+/// The user name of a service account.
 pub fn service_account_user(namespace: &str, name: &str) -> String {
     format!("system:serviceaccount:{namespace}:{name}")
 }
 
 impl Identity {
-    /// A caller who showed no certificate.
+    /// A caller without credentials.
     pub fn anonymous() -> Identity {
         Identity::named(ANONYMOUS, &[UNAUTHENTICATED])
     }
 
-    /// A user in groups, of whom nothing else is known.
+    /// A user with groups and no other attributes.
     pub fn named(user: &str, groups: &[&str]) -> Identity {
         Identity {
             user: user.to_owned(),
@@ -68,7 +68,7 @@ impl Identity {
 
     /// The identity in a certificate whose chain the TLS layer has already verified.
     ///
-    /// A certificate without a common name is anonymous: it names nobody.
+    /// A certificate without a common name is anonymous.
     pub fn from_certificate(certificate: &CertificateDer<'_>) -> Identity {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
             return Identity::anonymous();
@@ -98,7 +98,7 @@ impl Identity {
         self.user.strip_prefix("system:node:").filter(|_| self.is_in(NODES))
     }
 
-    /// The member's number when this is the identity of a member among its peers.
+    /// The member ID when this is a member's peer identity.
     pub fn member(&self) -> Option<u64> {
         self.user.strip_prefix("system:member:").filter(|_| self.is_in(MEMBERS))?.parse().ok()
     }

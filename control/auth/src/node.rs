@@ -17,7 +17,7 @@ use serde::Deserialize;
 pub(crate) use self::routes::TlsSecrets;
 use crate::attributes::{Attributes, GROUP, ResourceAttributes};
 
-/// What an agent does, as (group, resource, subresource, verbs).
+/// The permissions of a node agent, as (group, resource, subresource, verbs).
 const RULES: &[(&str, &str, &str, &[&str])] = &[
     ("", "nodes", "", &["get", "list", "watch", "create", "update", "patch"]),
     ("", "nodes", "status", &["get", "update", "patch"]),
@@ -29,7 +29,7 @@ const RULES: &[(&str, &str, &str, &[&str])] = &[
     ("", "configmaps", "", &["get", "list", "watch"]),
     ("", "secrets", "", &["get", "list", "watch"]),
     ("", "persistentvolumeclaims", "", &["get"]),
-    // Says where data is, and holds no secret.
+    // Describes where data is, and contains no secret.
     ("", "persistentvolumes", "", &["get"]),
     ("", "serviceaccounts", "", &["get"]),
     ("", "serviceaccounts", "token", &["create"]),
@@ -71,7 +71,7 @@ fn may_path(verb: &str, path: &str) -> bool {
     known && matches!(verb, "get" | "head")
 }
 
-/// Whether what is asked for belongs to the node, as far as a path and its parameters tell.
+/// Whether the target belongs to the node, as far as the path and query show.
 fn is_own(pods: &Pods, node: &str, on: &ResourceAttributes<'_>) -> bool {
     let lists = matches!(on.verb, "list" | "watch");
     match (on.resource, on.subresource) {
@@ -104,7 +104,7 @@ pub(crate) struct Pods {
     nodes: HashMap<String, HashMap<String, usize>>,
 }
 
-/// What one pod uses, itself among it.
+/// The objects that one pod uses, including itself.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Used {
     node: String,
@@ -112,7 +112,7 @@ pub(crate) struct Used {
     spec: SpecVersion,
 }
 
-/// Tells one spec of a bound pod from every other: the generation moves with it.
+/// Identifies one spec of a bound pod: the generation changes with the spec.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 struct SpecVersion {
@@ -121,23 +121,23 @@ struct SpecVersion {
 }
 
 impl Used {
-    /// By a pod as it is stored; `None` while it is bound to no node. One that cannot be read gives no rights.
+    /// Reads a stored pod; `None` while it is unbound. A pod that cannot be decoded grants no permissions.
     pub(crate) fn by(stored: &[u8]) -> Option<Used> {
-        // Much is written of a pod before it is bound.
+        // Fast path: a pod is written several times before it is bound.
         memmem::find(stored, b"\"nodeName\"")?;
         serde_json::from_slice::<Pod>(stored).ok().and_then(used)
     }
 }
 
 impl Pods {
-    /// Whether what the pod of this key uses is known from the same spec. Mostly it is: what nodes write is status.
+    /// Whether the index already has this spec of the pod. It usually does, since nodes write only status.
     pub(crate) fn knows(&self, key: &str, stored: &[u8]) -> bool {
         let version = || serde_json::from_slice::<SpecVersion>(&resource::plain_metadata(stored)).ok();
         let known = self.pods.get(key).map(|used| &used.spec).filter(|known| known.generation > 0);
         known.is_some_and(|known| version().as_ref() == Some(known))
     }
 
-    /// What the pod of this key uses from now on; `None` when it is gone.
+    /// Sets the objects that the pod at this key uses; `None` if it was deleted.
     pub(crate) fn set(&mut self, key: &str, used: Option<Used>) {
         if self.pods.get(key) == used.as_ref() {
             return;
@@ -171,7 +171,7 @@ impl Pods {
     /// Whether a pod of the node uses the object.
     fn uses(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
         let key = format!("{resource}/{namespace}/{name}");
-        // Without a name a request is about all of them, and a pod may hold a reference without one.
+        // A request without a name covers all objects, and a pod may contain an empty reference.
         !name.is_empty() && self.nodes.get(node).is_some_and(|counts| counts.contains_key(&key))
     }
 }
@@ -220,7 +220,7 @@ struct Container {
     env_from: Vec<EnvFromSource>,
 }
 
-/// What a bound pod uses; `None` while it is bound to no node.
+/// The objects that a bound pod uses; `None` while it is unbound.
 fn used(pod: Pod) -> Option<Used> {
     let Pod { metadata, spec } = pod;
     let node = spec.node_name.clone().filter(|node| !node.is_empty())?;

@@ -20,7 +20,7 @@ const NOT_BEFORE_LEEWAY: f64 = 300.0;
 /// Names with this prefix belong to the cluster's own components.
 const RESERVED: &str = "system:";
 
-/// Which tokens are accepted, and whom they name.
+/// Which tokens are accepted, and how their claims map to a user.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The provider's `https` URL, exactly as in the claim `iss`.
@@ -35,7 +35,7 @@ pub struct Config {
     pub username_prefix: Option<String>,
     /// The claim that lists the groups.
     pub groups_claim: Option<String>,
-    /// Put before each group.
+    /// The prefix added to each group.
     pub groups_prefix: String,
     /// Claims that must have these values.
     pub required_claims: Vec<(String, String)>,
@@ -106,7 +106,7 @@ impl Authenticator {
 }
 
 impl Config {
-    /// Whom verified claims name. The error includes a reason for the log.
+    /// The identity in verified claims. The error includes a reason for the log.
     fn identity(&self, claims: &Value, now: f64) -> Result<Identity, (Refused, String)> {
         let plain = |refused: Refused| {
             let reason = refused.to_string();

@@ -19,7 +19,7 @@ use crate::ca::{self, AuthorityHash, CertificateAuthority};
 /// Why TLS could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The authority's certificate is not one.
+    /// The authority's certificate is invalid.
     #[error("the certificate authority cannot be used as a trust root")]
     Root(#[source] rustls::Error),
     /// The authority cannot sign.
@@ -28,7 +28,7 @@ pub enum Error {
     /// The client verifier could not be built.
     #[error("client certificates cannot be verified with this authority")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
-    /// Certificate and key do not belong together, or are of a kind that TLS does not take.
+    /// The certificate and key do not match, or are of an unsupported type.
     #[error("invalid certificate or key")]
     Certificate(#[source] rustls::Error),
 }
@@ -36,8 +36,8 @@ pub enum Error {
 /// Application protocols of the API, preferred first.
 const ALPN: &[&[u8]] = &[b"h2", b"http/1.1"];
 
-/// The API's listener: a client certificate is checked against the authority when shown, and may be absent
-/// (the caller is then anonymous).
+/// TLS for the API's listener. A client certificate is verified against the authority if presented; without one the
+/// caller is anonymous.
 pub fn server(
     authority: &CertificateAuthority,
     own: RenewingCertificate,
@@ -46,14 +46,14 @@ pub fn server(
         .with_safe_default_protocol_versions()
         .map_err(Error::Certificate)?
         .with_client_cert_verifier(verifier(authority, true))
-        // The authority's own certificate is for those who know only its hash: machines that join.
+        // The chain includes the CA certificate for joining machines, which know only its hash.
         .with_cert_resolver(Arc::new(own.followed_by(authority)?));
     config.alpn_protocols = ALPN.iter().map(|protocol| protocol.to_vec()).collect();
     never_resume(&mut config);
     Ok(Arc::new(config))
 }
 
-/// A session that is resumed keeps the client's certificate of its beginning, also past its end.
+/// A resumed session would keep its original client certificate, even after that expires.
 fn never_resume(config: &mut ServerConfig) {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -95,13 +95,13 @@ fn verifier(authority: &CertificateAuthority, allows_anonymous: bool) -> Arc<cur
 /// Both ends of the connections between members.
 #[derive(Clone)]
 pub struct PeerTls {
-    /// Takes connections of members of this cluster only.
+    /// Accepts connections only from members of this cluster.
     pub server: Arc<ServerConfig>,
     /// Connects to members of this cluster only.
     pub client: Arc<ClientConfig>,
 }
 
-/// Connections between members: both sides must show a certificate of the authority; `renewing` is this member's.
+/// TLS between members: both sides must present a certificate from the authority; `own` is this member's.
 pub fn peers(authority: &CertificateAuthority, own: RenewingCertificate) -> Result<PeerTls, Error> {
     let own = Arc::new(own.following(authority));
     let mut server = ServerConfig::builder_with_provider(provider())
@@ -126,11 +126,11 @@ pub const API_NAMES: &[&str] = &[
     "registry.local",
 ];
 
-/// The name by which a machine that joins knows the API, whatever the address: every member's certificate has it, and
-/// no node's.
+/// The name under which a joining machine verifies the API, whatever the address. Every member's certificate has it,
+/// and no node's.
 pub const API_NAME: &str = "kubernetes.default.svc";
 
-/// A client that shows no certificate and trusts the authority whose certificate has this hash.
+/// A client that presents no certificate and trusts the authority whose certificate has this hash.
 pub fn pinned_client(authority: AuthorityHash) -> Result<ClientConfig, Error> {
     let verifier = pinned::Verifier::new(authority, provider());
     Ok(ClientConfig::builder_with_provider(provider())
@@ -154,6 +154,6 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-// Former names.
+// Alias for API compatibility.
 #[doc(hidden)]
 pub use self::RenewingCertificate as Own;

@@ -23,15 +23,16 @@ use thiserror::Error;
 
 use crate::identity::Identity;
 
-/// Who signs: also the audience of tokens that are made for the API itself.
+/// The token issuer, and the audience of tokens for the API itself.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-/// Longer ones are refused unread.
+/// Longer tokens are rejected without parsing.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
-/// Tokens whose signature is remembered.
+/// Capacity of the cache of verified tokens.
 const REMEMBERED_MAX: usize = 8192;
 
-/// Why a token is not accepted. Callers learn no more than that; a TokenReview tells whoever may ask.
+/// Why a token is rejected. Callers learn only that it was rejected; a TokenReview reports the reason to authorized
+/// users.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum Refused {
     /// It is not a JWT of this cluster.
@@ -54,19 +55,19 @@ pub enum Refused {
     Gone(String),
 }
 
-/// Makes and checks tokens.
+/// Issues and verifies tokens.
 pub struct Tokens {
     key: SigningKey,
-    /// Of tokens whose signature holds. Never held while anything waits.
+    /// Claims of tokens with a verified signature. Never held across an await.
     remembered: Mutex<HashMap<[u8; 32], Arc<Claims>>>,
 }
 
 /// A token that was accepted.
 #[derive(Debug)]
 pub struct Accepted {
-    /// Who the bearer is.
+    /// The bearer's identity.
     pub identity: Identity,
-    /// Which of the wanted audiences it is for.
+    /// The requested audiences that the token is valid for.
     pub audiences: Vec<String>,
 }
 
@@ -76,17 +77,17 @@ struct Header {
 }
 
 impl Tokens {
-    /// Signs with this key, and takes what it has signed.
+    /// Signs and verifies tokens with this key.
     pub fn new(key: SigningKey) -> Tokens {
         Tokens { key, remembered: Mutex::default() }
     }
 
-    /// The key, to tell others how tokens are checked.
+    /// The signing key, for publishing its public part.
     pub fn key(&self) -> &SigningKey {
         &self.key
     }
 
-    /// A token that says this.
+    /// Issues a token with these claims.
     pub fn sign(&self, claims: &Claims) -> String {
         let header = format!(r#"{{"alg":"ES256","kid":"{}"}}"#, self.key.id());
         let claims = serde_json::to_vec(claims).expect("claims are plain JSON");
@@ -95,7 +96,7 @@ impl Tokens {
         format!("{signed}.{signature}")
     }
 
-    /// Who the bearer of `token` is, by the state of the cluster; one of `audiences` must be among the token's.
+    /// Authenticates `token` against the cluster's state; one of `audiences` must be among the token's.
     pub fn check(
         &self,
         token: &str,
@@ -113,7 +114,7 @@ impl Tokens {
         Ok(Accepted { identity: claims.identity(), audiences })
     }
 
-    /// What the token says, once it is known that this cluster has said it.
+    /// The token's claims, after verifying that this cluster signed them.
     pub fn verified(&self, token: &str) -> Result<Arc<Claims>, Refused> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Refused::Malformed);
@@ -125,7 +126,7 @@ impl Tokens {
         let claims = Arc::new(self.read(token)?);
         let mut remembered = self.remembered();
         if remembered.len() >= REMEMBERED_MAX {
-            // Rare, and what is still in use comes back at the price of one check.
+            // This is rare, and tokens that are still in use return to the cache after one verification.
             remembered.clear();
         }
         remembered.insert(hash, claims.clone());
@@ -137,7 +138,7 @@ impl Tokens {
         let (header, claims) = signed.split_once('.').ok_or(Refused::Malformed)?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| Refused::Malformed);
         let header: Header = serde_json::from_slice(&decode(header)?).map_err(|_| Refused::Malformed)?;
-        // The algorithm is ours, never the token's choice.
+        // The algorithm is fixed; the token's header cannot choose it.
         if header.alg != "ES256" || !self.key.has_signed(signed.as_bytes(), &decode(signature)?) {
             return Err(Refused::Signature);
         }

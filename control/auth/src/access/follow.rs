@@ -13,7 +13,7 @@ use super::Shared;
 use crate::node::{Pods, TlsSecrets, Used};
 use crate::rbac::Policy;
 
-/// Reads what there is into a new index.
+/// Builds a new index from the current state.
 impl Shared {
     pub(super) fn read_all(&self, snapshot: &Snapshot) {
         let mut policy = Policy::default();
@@ -38,7 +38,7 @@ impl Shared {
         self.seen.send_replace(snapshot.revision());
     }
 
-    /// Until the store is closed.
+    /// Applies changes until the store is closed.
     pub(super) async fn follow(&self) {
         loop {
             let snapshot = self.store.snapshot();
@@ -101,14 +101,14 @@ impl Shared {
     }
 }
 
-/// How the keys of all four kinds begin.
+/// The key prefix of all four RBAC kinds.
 const RULES: &[u8] = b"/registry/rbac.authorization.k8s.io/";
 
 fn prefix<T: Resource>() -> Vec<u8> {
     registry::kind_of::<T>().prefix(None)
 }
 
-/// Takes over one object of the four kinds. One that cannot be read grants nothing.
+/// Indexes one RBAC object. An object that cannot be decoded grants nothing.
 fn set(policy: &mut Policy, key: &[u8], entry: Option<&Entry>) {
     let Some(rest) = key.strip_prefix(RULES).and_then(|rest| std::str::from_utf8(rest).ok()) else { return };
     let Some((plural, rest)) = rest.split_once('/') else { return };

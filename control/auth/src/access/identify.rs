@@ -22,7 +22,7 @@ const EXTRA: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 impl Access {
-    /// The identity for which a request is made: the connection's own, or the one its headers ask for.
+    /// The identity of a request: the authenticated caller, or the one that its headers impersonate.
     pub async fn identify(
         &self,
         connection: &Arc<Identity>,
@@ -36,7 +36,7 @@ impl Access {
         Ok(Arc::new(impersonated))
     }
 
-    /// The certificate counts before a token, as upstream.
+    /// A client certificate takes precedence over a token, as upstream.
     async fn own(&self, connection: &Arc<Identity>, headers: &HeaderMap) -> Result<Arc<Identity>, Status> {
         let Some(token) = bearer(headers).filter(|_| **connection == Identity::anonymous()) else {
             return Ok(Arc::clone(connection));
@@ -48,7 +48,8 @@ impl Access {
         })
     }
 
-    /// Who the bearer of `token` is. What it is bound to may have been made a moment ago, at another member.
+    /// Authenticates `token`. Rechecks on a confirmed state if a bound object is missing, since it may have just been
+    /// created on another member.
     pub async fn check_token(&self, token: &str, audiences: &[&str]) -> Result<Accepted, Refused> {
         match self.check_token_here(token, audiences).await {
             Err(Refused::Gone(_)) if self.confirm().await.is_ok() => {
@@ -58,7 +59,7 @@ impl Access {
         }
     }
 
-    /// As [`Access::check_token`], but fails with 503 where only an outdated state may lack what the token is bound to.
+    /// Like [`Access::check_token`], but fails with 503 if a bound object is missing and the state may be stale.
     #[doc(hidden)]
     pub async fn try_check_token(
         &self,
@@ -149,7 +150,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     Some(token.trim()).filter(|token| scheme.eq_ignore_ascii_case("bearer") && !token.is_empty())
 }
 
-/// Whom the headers name; `None` when they name nobody.
+/// The identity that the impersonation headers request; `None` if there are none.
 fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     let text = |value: &http::HeaderValue| {
         let text = std::str::from_utf8(value.as_bytes()).map(str::to_owned);

@@ -14,9 +14,9 @@ use crate::identity::{AUTHENTICATED, MEMBERS, NODES};
 use crate::node::Used;
 use crate::rbac::{aggregation, defaults};
 
-/// Verbs that only rules know.
+/// Verbs that exist only in RBAC rules.
 const SPECIAL: [&str; 4] = ["bind", "escalate", "impersonate", "use"];
-/// Resources of which some are not served, and none by these names: rules with wildcards must not let anybody in.
+/// Resources that the registry does not list, some of them not served. Wildcard rules must not grant them.
 const STRANGE: [(&str, &str, &str); 6] = [
     ("", "nodes", "metrics"),
     ("", "users", ""),
@@ -25,9 +25,9 @@ const STRANGE: [(&str, &str, &str); 6] = [
     ("isopod.dev", "members", ""),
     ("isopod.dev", "snapshot", ""),
 ];
-/// Where things are asked for: the namespace of the bindings and the pod, another, the cluster.
+/// The namespaces to test: that of the bindings and the pod, another one, and cluster scope.
 const PLACES: [&str; 3] = ["shop", "kube-node-lease", ""];
-/// By which names: that of the pod and what it uses, that of its node, none.
+/// The names to test: that of the pod and the objects it uses, that of its node, and none.
 const NAMES: [&str; 3] = ["x", "n1", ""];
 
 const READ: &str = "get list watch";
@@ -37,7 +37,7 @@ const WRITE: &str = "create delete deletecollection patch update";
 fn policy() -> Policy {
     let mut policy = Policy::default();
     let mut roles = defaults::roles();
-    // A part may be made of others itself: `admin` of `edit` of `view`.
+    // Aggregation is nested: `admin` includes `edit`, which includes `view`.
     for _ in 0..3 {
         let all = roles.clone();
         let all: Vec<&ClusterRole> = all.iter().collect();
@@ -72,7 +72,7 @@ fn pods() -> Pods {
     pods
 }
 
-/// Everything that can be asked for, once for each place and name.
+/// Visits every possible request, once per namespace and name.
 fn for_each(mut ask: impl FnMut(&ResourceAttributes<'_>)) {
     let served = registry::builtin().iter().flat_map(|kind: &std::sync::Arc<Kind>| {
         let below = kind.subresources.iter().map(|below| below.name);
@@ -102,7 +102,7 @@ fn for_each(mut ask: impl FnMut(&ResourceAttributes<'_>)) {
 
 fn is_allowed(policy: &Policy, pods: &Pods, identity: &Identity, asked: &Attributes<'_>) -> bool {
     let is_allowed = authorize(policy, pods, identity, asked) == Decision::Allow;
-    // The reason that reviews give must be there exactly when the request is let through.
+    // Access reviews must give a reason exactly when the request is allowed.
     assert_eq!(grant(policy, pods, identity, asked).is_some(), is_allowed, "{asked:?}");
     is_allowed
 }
@@ -111,7 +111,7 @@ fn line(verb: &str, group: &str, resource: &str, place: &str, name: &str) -> Str
     format!("{verb} {resource} of {group:?} in {place:?} named {name:?}")
 }
 
-/// What the caller may do, a [`line`] for each.
+/// The caller's permissions, one [`line`] each.
 fn allowed(identity: &Identity) -> BTreeSet<String> {
     let (policy, pods) = (policy(), pods());
     let mut allowed = BTreeSet::new();
@@ -124,10 +124,10 @@ fn allowed(identity: &Identity) -> BTreeSet<String> {
     allowed
 }
 
-/// Verbs, an API group, and resources of it.
+/// Verbs, an API group, and resources of that group.
 type Rights = [(&'static str, &'static str, &'static str)];
 
-/// The lines of these rights, in each of the places and by each of the names.
+/// The lines of these permissions, for each namespace and name.
 fn lines(rights: &Rights, places: &[&str], names: &[&str]) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     for (verbs, group, resources) in rights {
@@ -140,12 +140,12 @@ fn lines(rights: &Rights, places: &[&str], names: &[&str]) -> BTreeSet<String> {
     lines
 }
 
-/// Each word of the one with each word of the other.
+/// The Cartesian product of two lists of words.
 fn pairs<'a>(left: &'a str, right: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
     left.split_whitespace().flat_map(move |left| right.split_whitespace().map(move |right| (left, right)))
 }
 
-/// The caller may do this, and what everybody who is known may: ask about oneself.
+/// Asserts that the caller has exactly these permissions, plus the self reviews of every authenticated user.
 #[track_caller]
 fn check(caller: &Identity, own: &[BTreeSet<String>]) {
     const REVIEWS: &Rights = &[
@@ -178,7 +178,7 @@ fn strangers_may_do_nothing_and_known_callers_ask_about_themselves() {
         known("jane"),
         Identity::service_account("shop", "x"),
         Identity::named("jane", &[AUTHENTICATED, NODES]),
-        // As its certificate says: it speaks to its peers, and uses the API as the control plane that it is.
+        // A member's peer certificate is for Raft only; a member uses the API as the control plane.
         Identity::named("system:member:1", &[MEMBERS, AUTHENTICATED]),
     ] {
         check(&caller, &[]);
@@ -198,7 +198,7 @@ fn masters_may_do_everything_by_group_and_by_role() {
     });
 }
 
-/// What viewers do in a namespace.
+/// Permissions of `view` in a namespace.
 const VIEWED: &Rights = &[
     (
         READ,
@@ -222,7 +222,7 @@ const VIEWED: &Rights = &[
     (READ, "policy", "poddisruptionbudgets poddisruptionbudgets/status"),
 ];
 
-/// What editors do besides.
+/// Additional permissions of `edit`.
 const EDITED: &Rights = &[
     (READ, "", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy"),
     (
@@ -283,10 +283,10 @@ fn nodes_reach_what_their_pods_name_and_other_nodes_do_not() {
         (READ, "discovery.k8s.io", "endpointslices"),
         ("create patch update", "", "events"),
         ("create patch update", "events.k8s.io", "events"),
-        // They say where data is and what runs a pod, and hold no secret.
+        // These describe data locations and pod runtimes, and contain no secrets.
         ("get", "", "persistentvolumes"),
         ("get", "node.k8s.io", "runtimeclasses"),
-        // Which node's is in the body, as with a lease; the verb looks at it.
+        // The node's name is in the body, as for a Lease; the handler checks it.
         ("create", "", "nodes"),
     ];
     const OF_ITSELF: &Rights = &[("patch update", "", "nodes"), ("get patch update", "", "nodes/status")];

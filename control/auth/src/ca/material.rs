@@ -15,11 +15,11 @@ pub(super) const KEY: &str = "pki/ca.key";
 const CROSS: &str = "pki/ca-cross.crt";
 const JOURNAL: &str = "pki/ca-next.json";
 
-/// What a CA consists of, in PEM.
+/// A CA's certificates and key, in PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Material {
-    /// The certificate that signs, followed by others that are trusted.
+    /// The signing certificate, followed by other trusted ones.
     pub certificate_pem: String,
     /// The key of the first certificate.
     pub key_pem: String,

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use isopod_raft_store::{KeyRange, Snapshot};
 use isopod_routes::{Id, Kind, Router};
 
-/// The kinds that decide it, with the prefixes of their store keys. HTTPRoutes name no Secret.
+/// The relevant kinds, with the prefixes of their store keys. HTTPRoutes name no Secret.
 static KINDS: LazyLock<Vec<(Kind, String)>> = LazyLock::new(|| {
     let kinds = Kind::WATCHED.into_iter().filter(|kind| *kind != Kind::HttpRoute);
     kinds.map(|kind| (kind, kind.store_prefix())).collect()

@@ -15,13 +15,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
 use crate::identity::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
 
-/// Says that the bootstrap keeps the object complete; `"false"` leaves it alone.
+/// Annotation that lets the bootstrap restore missing parts of the object; `"false"` opts out.
 pub const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
-/// Marks the objects made here.
+/// The label of the default objects.
 const BOOTSTRAPPING: (&str, &str) = ("kubernetes.io/bootstrapping", "rbac-defaults");
 /// Labels by which roles become part of `admin`, `edit` and `view`.
 const AGGREGATE_TO: &str = "rbac.authorization.k8s.io/aggregate-to-";
-/// Who may read metrics.
+/// The group that may read metrics.
 const MONITORING: &str = "system:monitoring";
 
 const CERTIFICATES: &str = "certificates.k8s.io";
@@ -30,7 +30,7 @@ const READ: &str = "get list watch";
 const WRITE: &str = "create delete deletecollection patch update";
 const READ_WRITE: &str = "create delete deletecollection get list patch update watch";
 
-/// The roles.
+/// The default ClusterRoles.
 pub fn roles() -> Vec<ClusterRole> {
     [of_people(), of_programs(), of_nodes(), of_approvers()].concat()
 }
@@ -80,7 +80,7 @@ fn of_people() -> Vec<ClusterRole> {
     ]
 }
 
-/// Roles that nobody has at first: charts and guides bind them to the programs that they bring.
+/// Roles that are initially unbound: charts and guides bind them to their own components.
 fn of_programs() -> Vec<ClusterRole> {
     vec![
         role(
@@ -134,7 +134,7 @@ fn of_programs() -> Vec<ClusterRole> {
     ]
 }
 
-/// Roles for what runs on a machine. Nobody has them at first: the cluster's own nodes may do less, and by no role.
+/// Roles for node components. Initially unbound: Isopod's own nodes get narrower permissions from the node authorizer.
 fn of_nodes() -> Vec<ClusterRole> {
     let requests = |verbs, resource| vec![rule(verbs, CERTIFICATES, resource)];
     vec![
@@ -161,7 +161,7 @@ fn of_nodes() -> Vec<ClusterRole> {
     ]
 }
 
-/// For each signer of Kubernetes, the role of those who approve requests to it.
+/// An approver role for each of Kubernetes' signers.
 fn of_approvers() -> Vec<ClusterRole> {
     let approver = |signer: &str| {
         let approves = PolicyRule {
@@ -175,7 +175,7 @@ fn of_approvers() -> Vec<ClusterRole> {
         .into()
 }
 
-/// Who has them.
+/// The default ClusterRoleBindings.
 pub fn bindings() -> Vec<ClusterRoleBinding> {
     vec![
         binding("cluster-admin", &[MASTERS]),
@@ -214,7 +214,7 @@ fn edit() -> Vec<PolicyRule> {
         ),
         rule(WRITE, "autoscaling", "horizontalpodautoscalers"),
         rule(WRITE, "batch", "cronjobs jobs"),
-        // Not served; but the Roles of charts still name the group, and nobody may grant what they do not have.
+        // Not served, but charts' Roles still name this group, and granting a permission requires holding it.
         rule(
             WRITE,
             "extensions",
@@ -261,7 +261,7 @@ fn view() -> Vec<PolicyRule> {
     ]
 }
 
-/// For schedulers that people run beside the cluster's own.
+/// For additional schedulers that users run.
 fn scheduler() -> Vec<PolicyRule> {
     vec![
         writes_events(),
@@ -291,7 +291,7 @@ fn scheduler() -> Vec<PolicyRule> {
     ]
 }
 
-/// For programs that stand in for a kubelet, on any node.
+/// For programs that act as a kubelet, on any node.
 fn node() -> Vec<PolicyRule> {
     vec![
         rule("create", "authentication.k8s.io", "tokenreviews"),
@@ -354,7 +354,7 @@ fn labelled(mut role: ClusterRole, to: &[&str]) -> ClusterRole {
     role
 }
 
-/// A role of which the rules come from all roles with the label; itself it is part of `to`.
+/// A role that aggregates all roles with the label, and is itself aggregated into `to`.
 fn aggregated(name: &str, label: &str, to: &[&str]) -> ClusterRole {
     let labels = BTreeMap::from([(format!("{AGGREGATE_TO}{label}"), "true".to_owned())]);
     let selector = LabelSelector { match_labels: Some(labels), match_expressions: None };
@@ -363,7 +363,7 @@ fn aggregated(name: &str, label: &str, to: &[&str]) -> ClusterRole {
     labelled(role, to)
 }
 
-/// A role that is a part of another.
+/// A role that is aggregated into another.
 fn aggregating(to: &str, rules: Vec<PolicyRule>) -> ClusterRole {
     labelled(role(&format!("system:aggregate-to-{to}"), rules), &[to])
 }

@@ -12,15 +12,16 @@ use super::Policy;
 use super::rules::{self, On};
 use crate::identity::Identity;
 
-/// Smallest rules that one write may be broken down into.
+/// Maximum number of single permissions that one write may be split into.
 const SMALLEST_MAX: usize = 50_000;
-/// A denial lists no more of what is missing once it has so many bytes.
+/// A denial stops listing missing permissions at this size.
 const DENIAL_BYTES: usize = 16 << 10;
 
-/// One verb on one thing. Its words are those of the rule that it is a part of: a rule has many parts, and words may be long.
+/// One verb on one target. Borrows its strings from the rule, since a rule expands to many permissions and strings may
+/// be long.
 type Permission<'a> = (&'a str, On<'a>);
 
-/// Everything. Who may make a ClusterRole whose rules others can add to must have it.
+/// All permissions. Required to create a ClusterRole with an aggregation rule, to which others can add rules.
 pub fn full_authority() -> Vec<PolicyRule> {
     let all = || vec!["*".to_owned()];
     vec![
@@ -29,7 +30,7 @@ pub fn full_authority() -> Vec<PolicyRule> {
     ]
 }
 
-/// `Err` is the clause of a Forbidden answer.
+/// `Err` is the reason for a Forbidden response.
 pub(crate) fn may_hand_on(
     policy: &Policy,
     identity: &Identity,
@@ -49,7 +50,7 @@ pub(crate) fn may_hand_on(
     }
 }
 
-/// Which of the wanted rules are in none of these: what must be added to a role so that it allows them all.
+/// The `wanted` rules that `own` does not cover: those to add to a role so that it allows them all.
 pub fn uncovered(own: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
     let lacks = |rule: &&PolicyRule| {
         let mut single = smallest(std::slice::from_ref(rule)).unwrap_or_default();
@@ -59,7 +60,7 @@ pub fn uncovered(own: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
     wanted.iter().filter(lacks).cloned().collect()
 }
 
-/// The single permissions that the rules give; `None` when there are too many of them.
+/// Splits rules into single permissions; `None` if there are too many.
 fn smallest(rules: &[PolicyRule]) -> Option<Vec<Permission<'_>>> {
     fn words(list: Option<&Vec<String>>) -> BTreeSet<&str> {
         list.into_iter().flatten().map(String::as_str).collect()
@@ -77,7 +78,7 @@ fn smallest(rules: &[PolicyRule]) -> Option<Vec<Permission<'_>>> {
         if small.len().checked_add(count)? > SMALLEST_MAX {
             return None;
         }
-        // Groups without resources give nothing, however many they are.
+        // Groups without resources grant nothing, however many there are.
         let groups = if things == 0 { BTreeSet::new() } else { groups };
         for verb in verbs {
             small.extend(urls.iter().map(|url| (verb, On::Url(url))));
@@ -91,7 +92,7 @@ fn smallest(rules: &[PolicyRule]) -> Option<Vec<Permission<'_>>> {
     Some(small)
 }
 
-/// The sentence that upstream answers with; what is missing is put together again by everything but the verb.
+/// Upstream's denial message. Missing permissions that differ only in the verb are merged.
 fn denial(identity: &Identity, missing: &[Permission<'_>]) -> String {
     let mut together: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     let mut bytes = 0;

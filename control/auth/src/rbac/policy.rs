@@ -14,7 +14,7 @@ use super::rules;
 use crate::attributes::Attributes;
 use crate::identity::{Identity, service_account_user};
 
-/// The role of a binding, and where it is.
+/// The role that a binding refers to, with its scope.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum RoleKey {
     Cluster(String),
@@ -31,7 +31,7 @@ struct Binding {
     groups: Vec<String>,
 }
 
-/// Bindings by whom they name, and by their own name.
+/// Bindings indexed by subject and by name.
 #[derive(Debug, Clone, Default)]
 struct Bindings {
     all: HashMap<String, Arc<Binding>>,
@@ -39,7 +39,7 @@ struct Bindings {
     groups: HashMap<String, OrdMap<String, Arc<Binding>>>,
 }
 
-/// An index of the four kinds. Cloning costs a few pointers.
+/// An index of the four RBAC kinds. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Policy {
     roles: HashMap<RoleKey, Arc<Vec<PolicyRule>>>,
@@ -47,7 +47,7 @@ pub(crate) struct Policy {
     namespaces: HashMap<String, Bindings>,
 }
 
-/// Why something is allowed.
+/// The binding that allows a request.
 #[derive(Debug)]
 pub(crate) struct Grant<'a>(&'a Binding);
 
@@ -104,17 +104,17 @@ fn remove(map: &mut BySubject, subjects: &[String], name: &str) {
 }
 
 impl Policy {
-    /// A Role as it is now; `None` when it is gone.
+    /// Updates a Role; `None` removes it.
     pub(crate) fn set_role(&mut self, namespace: &str, name: &str, role: Option<Role>) {
         self.set_rules(RoleKey::In(namespace.to_owned(), name.to_owned()), role.map(|role| role.rules));
     }
 
-    /// A ClusterRole as it is now.
+    /// Updates or removes a ClusterRole.
     pub(crate) fn set_cluster_role(&mut self, name: &str, role: Option<ClusterRole>) {
         self.set_rules(RoleKey::Cluster(name.to_owned()), role.map(|role| role.rules));
     }
 
-    /// A RoleBinding as it is now.
+    /// Updates or removes a RoleBinding.
     pub(crate) fn set_binding(&mut self, namespace: &str, name: &str, binding: Option<RoleBinding>) {
         let binding = binding
             .map(|binding| made(Some(namespace), name, &binding.role_ref, binding.subjects.as_deref()));
@@ -124,7 +124,7 @@ impl Policy {
         }
     }
 
-    /// A ClusterRoleBinding as it is now.
+    /// Updates or removes a ClusterRoleBinding.
     pub(crate) fn set_cluster_binding(&mut self, name: &str, binding: Option<ClusterRoleBinding>) {
         let binding = binding.map(|binding| made(None, name, &binding.role_ref, binding.subjects.as_deref()));
         self.everywhere.set(name, binding);
@@ -137,7 +137,7 @@ impl Policy {
         };
     }
 
-    /// The binding by which the caller may do it.
+    /// The binding that allows the request, if any.
     pub(crate) fn grant(&self, identity: &Identity, attributes: &Attributes<'_>) -> Option<Grant<'_>> {
         let namespace = match attributes {
             Attributes::Resource(resource) => resource.namespace,
@@ -156,7 +156,7 @@ impl Policy {
         self.roles.get(&binding.role)
     }
 
-    /// The rules that a binding in `namespace` (empty: of the cluster) to this role hands on.
+    /// The rules that a binding to this role grants in `namespace` (empty for cluster-wide).
     pub(crate) fn rules_of(&self, role: &RoleRef, namespace: &str) -> Option<&Arc<Vec<PolicyRule>>> {
         self.roles.get(&key(role, namespace))
     }
@@ -180,7 +180,7 @@ impl Policy {
         }
     }
 
-    /// Roles that bindings of the caller name and that do not exist, as the sentence says it that a denial ends with.
+    /// The nonexistent roles that the caller's bindings refer to, formatted for the end of a denial message.
     pub(crate) fn missing_roles(&self, identity: &Identity, namespace: &str) -> Vec<String> {
         let inside = self.namespaces.get(namespace).filter(|_| !namespace.is_empty());
         let bindings =

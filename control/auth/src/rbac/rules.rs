@@ -6,7 +6,7 @@ use k8s_openapi::api::rbac::v1::PolicyRule;
 
 use crate::attributes::{Attributes, ResourceAttributes};
 
-/// Matches everything of its list.
+/// The wildcard.
 const ALL: &str = "*";
 
 /// Whether the rule allows the request.
@@ -36,7 +36,7 @@ fn has_or_all(list: &[String], wanted: &str) -> bool {
 fn names_resource(own: &str, resource: &str, subresource: &str) -> bool {
     match own.split_once('/') {
         _ if own == ALL => true,
-        // A review may ask for `pods/log` as a resource.
+        // An access review may give `pods/log` as the resource.
         _ if subresource.is_empty() => own == resource,
         None => false,
         Some((ALL, below)) => below == subresource,
@@ -44,12 +44,12 @@ fn names_resource(own: &str, resource: &str, subresource: &str) -> bool {
     }
 }
 
-/// Whether what `renewing` stands for includes `url`, which may end with a `*` itself.
+/// Whether the pattern `own` covers `url`, which may itself end with `*`.
 pub(super) fn covers_url(own: &str, url: &str) -> bool {
     own == ALL || own == url || own.strip_suffix('*').is_some_and(|prefix| url.starts_with(prefix))
 }
 
-/// What a permission is for.
+/// The target of a permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum On<'a> {
     /// Objects of one resource: all, or the one that is named.
@@ -61,7 +61,7 @@ pub(super) enum On<'a> {
     Url(&'a str),
 }
 
-/// Whether the rule allows at least one verb on one thing, either of which may be a `*`.
+/// Whether the rule covers one verb on one target, either of which may be `*`.
 pub(super) fn covers(own: &PolicyRule, verb: &str, on: On<'_>) -> bool {
     if !has_or_all(&own.verbs, verb) {
         return false;
@@ -98,7 +98,7 @@ mod tests {
         }
     }
 
-    /// `verb group resource[/subresource] name`, with `-` for what is empty.
+    /// Parses `verb group resource[/subresource] name`, with `-` for empty parts.
     fn on(words: &str) -> Attributes<'_> {
         let parts: Vec<&str> = words.split(' ').map(|word| if word == "-" { "" } else { word }).collect();
         let (resource, subresource) = parts[2].split_once('/').unwrap_or((parts[2], ""));

@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::ca::AuthorityHash;
 
-/// What is wrong with a server, for the person who wants to join.
+/// Why a server failed verification, worded for the user who is joining.
 #[derive(Debug, thiserror::Error)]
 enum VerifyError {
     #[error("its CA does not match the hash in the token")]
@@ -31,8 +31,8 @@ impl From<VerifyError> for rustls::Error {
     }
 }
 
-/// Whether a handshake failed because of a certificate's dates. They are renewed long before they end: it is a clock that is
-/// wrong.
+/// Whether a handshake failed because of a certificate's validity period. Certificates are renewed long before they
+/// expire, so this indicates a wrong clock.
 pub fn blames_clock(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     cause.is_some_and(is_of_another_time)
@@ -153,10 +153,10 @@ mod tests {
     fn a_member_of_the_tokens_cluster_is_trusted_and_nobody_else() {
         let [ours, theirs] = [(); 2].map(|()| CertificateAuthority::generate().expect("a fresh key"));
         verify(&ours, &ours, &[API_NAME], UnixTime::now()).expect("it is one of the cluster");
-        // Sends our authority's certificate, and has a certificate of its own.
+        // The server sends our CA certificate, but its own certificate is from another CA.
         let error = verify(&ours, &theirs, &[API_NAME], UnixTime::now()).expect_err("another cluster");
         assert!(error.contains("does not match the hash"), "{error}");
-        // A node of the cluster is no member.
+        // A node's certificate does not pass as a member's.
         let error = verify(&ours, &ours, &["n1"], UnixTime::now()).expect_err("a node");
         assert!(error.contains("does not match the hash"), "{error}");
     }

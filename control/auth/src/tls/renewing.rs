@@ -17,13 +17,14 @@ use rustls_pki_types::pem::PemObject as _;
 use super::{Error, provider};
 use crate::ca::{self, CertificateAuthority, IssuedCertificate};
 
-/// Makes another certificate for the same names.
+/// Issues a new certificate for the same names.
 type Issue = dyn Fn() -> Result<IssuedCertificate, ca::Error> + Send + Sync;
 
-/// A clock may go back by so much before the certificate is of a time to come for others: it begins further back.
+/// How far the clock may go back before the certificate is reissued. It is backdated further, so it stays valid
+/// meanwhile.
 const SET_BACK: Duration = Duration::from_secs(300);
 
-/// A certificate that does not grow old.
+/// A certificate that is reissued before it expires.
 pub struct RenewingCertificate {
     held: ArcSwap<Held>,
     issue: Box<Issue>,
@@ -42,10 +43,10 @@ struct Held {
 }
 
 impl RenewingCertificate {
-    /// The certificate that `issue` makes; it is valid for `life`, and after two thirds of that another one is made.
+    /// Issues a certificate with `issue`. It is valid for `life`, and reissued after two thirds of that.
     ///
     /// # Errors
-    /// The first one cannot be made or used.
+    /// The first certificate cannot be issued or used.
     pub fn new(
         life: Duration,
         issue: impl Fn() -> Result<IssuedCertificate, ca::Error> + Send + Sync + 'static,
@@ -61,7 +62,7 @@ impl RenewingCertificate {
         })
     }
 
-    /// The same, but also reissued after each rotation of `authority`.
+    /// Also reissues the certificate after each rotation of `authority`.
     #[must_use]
     pub fn following(mut self, authority: &CertificateAuthority) -> RenewingCertificate {
         self.authority = Some(authority.clone());
@@ -91,7 +92,7 @@ impl RenewingCertificate {
     }
 
     fn current(&self) -> Arc<CertifiedKey> {
-        // Two handshakes at once may each make one; both are good.
+        // Concurrent handshakes may each issue a certificate; both are valid.
         let (now, made_at) = (SystemTime::now(), self.held.load().made_at);
         if now >= made_at + self.renew_after
             || now + SET_BACK < made_at

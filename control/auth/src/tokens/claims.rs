@@ -13,29 +13,30 @@ use serde::{Deserialize, Serialize};
 use super::Refused;
 use crate::identity::Identity;
 
-/// Clocks may differ so much.
+/// Tolerated clock skew.
 const LEEWAY_SECONDS: i64 = 10;
-/// A token outlives the deletion of what it is bound to by so much, for the last words of a pod.
+/// How long a token stays valid after its bound object's deletion time, so that a terminating pod can finish its
+/// requests.
 const AFTER_DELETION_SECONDS: i64 = 60;
 
-/// What a token says, in the words of upstream's `pkg/serviceaccount/claims.go`.
+/// A token's claims, as in upstream's `pkg/serviceaccount/claims.go`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
-    /// For whom it is.
+    /// The audiences.
     pub aud: Vec<String>,
-    /// Until when it holds, in seconds since 1970, as all times here; `None` = as long as what it is bound to.
+    /// The expiry, in Unix seconds like all times here; `None` means valid as long as the bound objects exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exp: Option<i64>,
-    /// When it was made.
+    /// When it was issued.
     pub iat: i64,
-    /// Who made it.
+    /// The issuer.
     pub iss: String,
-    /// Its own name.
+    /// The token's unique ID.
     pub jti: String,
-    /// What it is bound to.
+    /// The objects that it is bound to.
     #[serde(rename = "kubernetes.io")]
     pub bound: Bound,
-    /// From when it holds.
+    /// The start of its validity.
     pub nbf: i64,
     /// The user.
     pub sub: String,
@@ -62,7 +63,7 @@ pub struct Bound {
     pub warnafter: Option<i64>,
 }
 
-/// One object, told from another of the same name.
+/// A reference to one object, distinguished by UID from others of the same name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reference {
     /// The object's name.
@@ -72,7 +73,7 @@ pub struct Reference {
 }
 
 impl Claims {
-    /// Whether time and the objects of the cluster still bear the token out.
+    /// Checks the token's validity period, and that its bound objects still exist.
     pub fn hold(&self, state: &Snapshot, now: Timestamp) -> Result<(), Refused> {
         let seconds = now.as_second();
         if self.exp.is_some_and(|exp| seconds >= exp) {
@@ -85,12 +86,12 @@ impl Claims {
         lives::<ServiceAccount>(state, namespace, serviceaccount, now)?;
         pod.iter().try_for_each(|pod| lives::<Pod>(state, namespace, pod, now))?;
         secret.iter().try_for_each(|secret| lives::<Secret>(state, namespace, secret, now))?;
-        // A pod's node only tells where it ran; a token of a node alone ends with it.
+        // In a pod's token the node is informational; a token bound only to a node expires with that node.
         let alone = node.iter().filter(|_| pod.is_none());
         alone.into_iter().try_for_each(|node| lives::<Node>(state, "", node, now))
     }
 
-    /// The user, the groups, and what else the token tells.
+    /// The user, groups and extra attributes of the token.
     pub fn identity(&self) -> Identity {
         let Bound { namespace, node, pod, serviceaccount, .. } = &self.bound;
         let mut extra = BTreeMap::new();

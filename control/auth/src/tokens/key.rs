@@ -24,7 +24,7 @@ pub struct SigningKey {
 }
 
 impl SigningKey {
-    /// Reads the key from `<data>/pki`, or makes it there on first start.
+    /// Reads the key from `<data>/pki`, or creates it there on first start.
     pub fn load_or_create(data_dir: &Path) -> Result<SigningKey, Error> {
         let path = data_dir.join(SERVICE_ACCOUNT_KEY);
         if path.exists() {
@@ -36,7 +36,7 @@ impl SigningKey {
         Ok(key)
     }
 
-    /// A new key that lives in memory only.
+    /// Generates a key in memory only.
     pub fn generate() -> Result<SigningKey, Error> {
         Ok(SigningKey::of(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem())?)
     }
@@ -58,7 +58,7 @@ impl SigningKey {
         Ok(SigningKey { pem, pair, id, random })
     }
 
-    /// Tells the key from others.
+    /// The key ID.
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -69,7 +69,7 @@ impl SigningKey {
         signature.expect("the system has random numbers").as_ref().to_vec()
     }
 
-    /// Whether `signature` was made of `message` with this key.
+    /// Whether `signature` is this key's signature of `message`.
     pub(super) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.pair.public_key().as_ref());
         public.verify(message, signature).is_ok()
@@ -91,5 +91,5 @@ impl SigningKey {
     }
 }
 
-/// Where the key for ServiceAccount tokens lies in a data directory: all members have the same.
+/// The path of the ServiceAccount token key in a data directory. All members have the same key.
 pub const SERVICE_ACCOUNT_KEY: &str = "pki/sa.key";
