@@ -31,7 +31,7 @@ pub(crate) struct Configs {
     compiling: Mutex<()>,
 }
 
-/// What runs, in order.
+/// The mutators and validators, in execution order.
 #[derive(Default)]
 pub(crate) struct Config {
     revision: Revision,

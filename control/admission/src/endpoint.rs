@@ -11,10 +11,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-/// Concurrent calls of one member to one webhook. Further calls wait, within their timeout.
+/// Maximum concurrent calls from one member to one webhook. Further calls wait, within their timeout.
 const CALLS_MAX: usize = 32;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// How much of an error response is quoted.
+/// Maximum number of bytes quoted from an error response.
 const QUOTED_BYTES_MAX: usize = 256;
 
 pub(crate) struct Endpoint {
@@ -23,7 +23,7 @@ pub(crate) struct Endpoint {
     path: String,
     timeout: Duration,
     calls: Semaphore,
-    /// Appended to errors.
+    /// Text appended to error messages.
     hint: &'static str,
 }
 

@@ -35,7 +35,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// `access` answers the `authorizer` of CEL expressions.
+    /// `access` backs the `authorizer` variable of CEL expressions.
     pub fn new(network: Network, access: Access) -> Admission {
         Admission { access, configs: Configs::new(network.clone()), converters: Converters::new(network) }
     }

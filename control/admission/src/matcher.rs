@@ -13,12 +13,12 @@ use serde_json::Value;
 
 const CONFIGURATION_GROUP: &str = "admissionregistration.k8s.io";
 
-/// What a [`Matcher`] belongs to.
+/// The type of object that a [`Matcher`] belongs to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// Never sees webhook configurations, policies or bindings, so that an administrator can always remove them.
+    /// Never matches webhook configurations, policies or bindings, so that an administrator can always remove them.
     Webhook,
-    /// Never sees policies or bindings.
+    /// Never matches policies or bindings.
     Policy,
     /// Without rules, it matches whatever its policy does.
     Binding,
@@ -35,7 +35,7 @@ pub(crate) struct Matcher {
 
 /// The version in which a request matched.
 pub(crate) enum Match {
-    /// That of the request.
+    /// The request's own version.
     Exact,
     /// Another version or group of the same resource, to which the objects are converted.
     Equivalent(Arc<Kind>),
@@ -105,7 +105,7 @@ impl Matcher {
         rules.into_iter().find_map(equivalent).map(Match::Equivalent)
     }
 
-    /// Cluster-scoped objects always pass, except namespaces, which are judged by their own labels.
+    /// Cluster-scoped objects always match, except namespaces, which are matched by their own labels.
     fn selects_namespace(&self, review: &Review<'_>) -> bool {
         let (namespaces, attributes) = (registry::kind_of::<Namespace>(), &review.attributes);
         if self.namespaces.is_everything() {
@@ -130,7 +130,7 @@ impl Matcher {
     }
 }
 
-/// What has no metadata, such as the options of `exec`, is never selected.
+/// An object without metadata, such as the options of `exec`, is never selected.
 fn selects(selector: &Selector, object: &Value) -> bool {
     object.get("metadata").is_some_and(|metadata| selector.matches_by(|key| metadata["labels"][key].as_str()))
 }

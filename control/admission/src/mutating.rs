@@ -77,7 +77,7 @@ fn mutate(policy: &Policy, mutation: &Mutation, inputs: &Inputs<'_>) -> Result<V
             let operations = evaluator.evaluate(expression)?.to_string();
             match patch::apply(PatchType::Json, None, &current, operations.as_bytes()) {
                 Ok(patched) => patched,
-                // A failed `test` is how a patch says that it does not apply.
+                // A failed `test` operation means that the patch does not apply.
                 Err(PatchError::Rejected(why)) if why.starts_with("testing value") => current,
                 Err(error) => return Err(format!("JSON Patch: {error}")),
             }

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::matcher::{Match, Matcher, Owner};
 
-/// Parameter objects of one binding. The policy is evaluated once for each.
+/// Maximum number of parameter objects per binding. The policy is evaluated once for each.
 const PARAMS_MAX: usize = 1000;
 
 /// A validating or a mutating policy.
@@ -31,7 +31,7 @@ pub(crate) struct Policy {
     pub(crate) conditions: Vec<Expression>,
     pub(crate) variables: Vec<(String, Expression)>,
     pub(crate) validations: Vec<Validation>,
-    /// By key.
+    /// Audit annotation keys and their value expressions.
     pub(crate) annotations: Vec<(String, Expression)>,
     pub(crate) mutations: Vec<Mutation>,
 }
@@ -210,7 +210,7 @@ impl Bound {
         entries.iter().map(parse).collect::<Result<_, _>>().map_err(|error| misconfigured(&error.to_string()))
     }
 
-    /// Kubernetes' message for a denial. `subject` is how it names this kind of policy.
+    /// Kubernetes' message for a denial. `subject` is the name of the policy kind in that message.
     pub(crate) fn denial(&self, subject: &str, why: &str) -> String {
         format!("{subject} '{}' with binding '{}' denied request: {why}", self.policy.name, self.binding.name)
     }

@@ -1,4 +1,4 @@
-//! Evaluates ValidatingAdmissionPolicies, and denies, warns or audits as their bindings say.
+//! Evaluates ValidatingAdmissionPolicies, and denies, warns or audits according to their bindings.
 
 use isopod_auth::Access;
 use isopod_spec::apiextensions::expressions::Evaluator;
@@ -16,7 +16,7 @@ const AUDIT_KEY: &str = "validation.policy.admission.k8s.io/validation_failure";
 /// Kubernetes' limits on the results of `messageExpression` and `valueExpression`.
 const MESSAGE_BYTES_MAX: usize = 5 << 10;
 const ANNOTATION_BYTES_MAX: usize = 10 << 10;
-/// Failures that one audit annotation lists.
+/// Maximum number of failures listed in one audit annotation.
 const AUDITED_MAX: usize = 50;
 
 /// A validation that was false, or an error under `failurePolicy: Fail`.
@@ -26,7 +26,7 @@ struct Failure {
     message: String,
 }
 
-/// What the policies decided so far.
+/// The accumulated results of the policies evaluated so far.
 #[derive(Default)]
 struct Outcome {
     denial: Option<Status>,
