@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Aggregator;
 
-/// The time between checks while all servers are available, and while one is not.
+/// The check interval while all servers are available, and while one is not.
 const PERIOD: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
 

@@ -18,10 +18,10 @@ use tokio::time::{Instant, timeout};
 
 use crate::discovery::Discovered;
 
-/// The time allowed for a discovery document, which delays the member's own discovery, and its size.
+/// Timeout and size limit for a discovery document. Fetching it delays the member's own discovery.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 const DISCOVERY_BYTES_MAX: usize = 4 << 20;
-/// How long the result is cached, be it a failure.
+/// How long the result is cached, even if it is a failure.
 const DISCOVERY_LIFETIME: Duration = Duration::from_secs(30);
 
 const ESCAPED_IN_HEADER_NAMES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-/// What an extension server serves in one group and version.
+/// The resources that an extension server serves in one group and version.
 #[derive(Debug)]
 pub struct Discovered {
     /// The API group.

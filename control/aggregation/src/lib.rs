@@ -1,7 +1,7 @@
-//! API aggregation: an APIService hands a group and version to an extension server behind a Service.
+//! API aggregation: an APIService delegates a group and version to an extension server behind a Service.
 //!
-//! A member authenticates and authorizes a request, and forwards it with the user in `X-Remote-*` headers and a front-proxy
-//! client certificate. Built-in groups are always served locally. Follows `k8s.io/kube-aggregator`.
+//! A member authenticates and authorizes a request, and forwards it with the user in `X-Remote-*` headers and a
+//! front-proxy client certificate. Built-in groups are always served locally. Follows `k8s.io/kube-aggregator`.
 
 pub mod availability;
 mod backend;
@@ -28,11 +28,11 @@ pub use self::discovery::Discovered;
 /// The common name of the certificate with which members call extension servers. The API grants it nothing.
 pub const FRONT_PROXY_USER: &str = "system:auth-proxy";
 
-/// The extension servers that one member knows.
+/// One member's registry of extension servers.
 pub struct Aggregator {
     network: Network,
     certificate: Arc<RenewingCertificate>,
-    /// By the name of the APIService.
+    /// Keyed by APIService name.
     backends: Mutex<HashMap<String, Cached>>,
 }
 
@@ -56,7 +56,8 @@ impl Aggregator {
         self.backend(&name, entry).filter(|backend| backend.serves(group, version))
     }
 
-    /// What the extension servers serve, by descending priority. An unavailable one is listed without resources.
+    /// The resources of all extension servers, by descending priority. An unavailable server is listed without
+    /// resources.
     pub async fn discover(&self) -> Vec<Arc<Discovered>> {
         let mut backends = self.all();
         backends.sort_by_cached_key(|backend| {
