@@ -7,7 +7,7 @@ use isopod_spec::decode::yaml::yaml_to_json;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-/// Who made a request.
+/// The user who made a request.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct User {
     /// Empty if authentication failed.
@@ -19,12 +19,12 @@ pub struct User {
     /// The user's groups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// What else the authenticator knows.
+    /// Additional attributes from the authenticator.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
-/// What a request was authorized for. Fields that do not apply are empty.
+/// The attributes for which a request was authorized. Fields that do not apply are empty.
 #[derive(Debug, Clone, Default)]
 pub struct Target {
     /// The RBAC verb, or the HTTP method in lower case.

@@ -15,11 +15,11 @@ const TIME_SHAPE: &str = "0000-00-00T00-00-00.000";
 /// When the file is rotated, and which rotated files are kept. `None` is no limit.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rotation {
-    /// The size that a file does not exceed, unless a single event does.
+    /// Maximum file size, exceeded only by a single larger event.
     pub max_bytes: Option<u64>,
-    /// The number of rotated files.
+    /// Maximum number of rotated files.
     pub max_backups: Option<usize>,
-    /// The age of rotated files.
+    /// Maximum age of rotated files.
     pub max_age: Option<Duration>,
 }
 

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::file::{LogFile, Rotation};
 use crate::policy::{self, Policy};
 
-/// Events that wait for the disk. Later ones are dropped and counted.
+/// Capacity of the write queue. Further events are dropped and counted.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 const POLICY_BYTES_MAX: u64 = 1 << 20;
 /// The pause after a batch, which limits the rate of syncs, and after a failure.
@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping member waits for its last events to be written.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What happens to requests while the log cannot be written.
+/// How requests are handled while the log cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnFailure {
     /// They are served.
@@ -41,7 +41,7 @@ pub struct Config {
     pub policy_file: Option<PathBuf>,
     /// The limits of its files.
     pub rotation: Rotation,
-    /// What happens while it cannot be written.
+    /// How requests are handled while it cannot be written.
     pub on_failure: OnFailure,
 }
 
@@ -130,7 +130,7 @@ impl AuditLog {
         registry.register("isopod_audit_queue_bytes", "Audit events not yet written", queue_bytes.clone());
     }
 
-    /// Why requests should be rejected now, if they should.
+    /// The reason to reject requests now, if any.
     pub fn rejection(&self) -> Option<String> {
         if self.0.on_failure == OnFailure::Continue {
             return None;

@@ -74,7 +74,7 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// What is recorded of one request.
+/// The recording settings that the policy selects for one request.
 #[derive(Debug, Default)]
 pub(crate) struct Selection {
     pub(crate) level: Level,
@@ -167,7 +167,7 @@ impl GroupResources {
     }
 }
 
-/// An empty list admits everything.
+/// An empty list matches everything.
 fn admits(list: &[String], value: &str) -> bool {
     list.is_empty() || list.iter().any(|own| own == value)
 }

@@ -1,4 +1,4 @@
-//! Collects what is known of one request, and emits an event at each stage.
+//! Collects the details of one request, and emits an event at each stage.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use crate::event::{self, Target, User};
 use crate::log::AuditLog;
 use crate::policy::{Level, Selection, Stage};
 
-/// Longer values are cut, since anonymous callers choose them.
+/// Longer values are truncated, since anonymous callers control them.
 const USER_AGENT_CHARS_MAX: usize = 1024;
 const URI_CHARS_MAX: usize = 8192;
 const FORWARDED_MAX: usize = 16;
@@ -91,7 +91,7 @@ impl Recording {
         CURRENT.scope(Arc::clone(&self.0), handler).await
     }
 
-    /// Notes the response. Returns whether it is a stream, for whose duration the caller should keep the recording.
+    /// Records the response. Returns whether it is a stream, for whose duration the caller should hold the recording.
     pub fn responded(&self, code: StatusCode, annotations: BTreeMap<String, String>) -> bool {
         let mut record = lock(&self.0);
         record.code = Some(code);
