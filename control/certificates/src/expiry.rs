@@ -13,8 +13,8 @@ pub(crate) fn ca_warning(expires_at: Timestamp, now: Timestamp, days: i32) -> Op
         .then(|| format!("the cluster's CA {verb} at {expires_at}: replace it with `isopod ca rotate`"))
 }
 
-/// What to tell a client whose certificate has this `validity`. It is warned in the last fifth of that, for at most 30
-/// days, and 90 days before the CA expires.
+/// The expiry warning for a client whose certificate has this `validity`. Applies in the last fifth of that period, for
+/// at most 30 days, and from 90 days before the CA expires.
 pub fn client_warning(
     validity: Range<Timestamp>,
     ca_expires_at: Timestamp,

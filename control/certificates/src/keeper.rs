@@ -77,7 +77,7 @@ impl Keeper {
         registry.register("isopod_certificate_expiration_timestamp_seconds", help, self.expiry.clone());
     }
 
-    /// Works until `shutdown`.
+    /// Runs until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut warned_at: Option<Instant> = None;
         while !shutdown.is_cancelled() {
@@ -124,7 +124,7 @@ impl Keeper {
         tokio::time::sleep(CHECK_INTERVAL / 10).await;
     }
 
-    /// What the CA has to become, if it has to change.
+    /// The CA's new material, if it must change.
     fn next_material(&self, state: &Snapshot) -> Option<ca::Material> {
         let (rotation, _) = Rotation::read(state, &self.authority)?;
         Some(rotation.material(&self.authority)).filter(|wanted| wanted != self.authority.material())

@@ -16,7 +16,7 @@ const RECORD: &str = "/isopod/ca/rotation";
 /// Followed by `member/ID` or `node/NAME`; the value is the fingerprint of the new CA.
 const ACKNOWLEDGED: &str = "/isopod/ca/acknowledged/";
 
-/// The most recent rotation. CAs are named by their fingerprints.
+/// The most recent rotation. CAs are identified by their fingerprints.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Rotation {
@@ -80,8 +80,8 @@ impl Rotation {
         Rotation { key_pem: None, ..self }
     }
 
-    /// What a member with `authority` should have. It never trusts the old CA again, even if its state is older than
-    /// its files.
+    /// The material that a member with `authority` should have. It never trusts the old CA again, even if its state is
+    /// older than its files.
     pub(crate) fn material(&self, authority: &CertificateAuthority) -> Material {
         let (own, cross_pem) = (authority.material(), self.cross_pem.clone());
         match &self.key_pem {

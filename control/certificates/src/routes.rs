@@ -25,7 +25,7 @@ pub const ROTATE: &str = "/isopod/v1/ca/rotate";
 /// POST finishes the rotation. With the query `force` it does not wait for nodes.
 pub const FINISH: &str = "/isopod/v1/ca/finish";
 
-/// Names in an error message.
+/// Maximum number of names in an error message.
 const NAMES_MAX: usize = 10;
 
 /// The CA as one member sees it.
@@ -33,7 +33,7 @@ const NAMES_MAX: usize = 10;
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct CaStatus {
-    /// The SHA-256 of the certificate that signs.
+    /// The SHA-256 of the signing certificate.
     pub fingerprint: String,
     /// When it expires, in RFC 3339.
     pub expires_at: String,
@@ -65,7 +65,7 @@ async fn finish(State(api): State<Api>, RawQuery(query): RawQuery) -> Response {
     respond(api.finish(query.as_deref() == Some("force")).await)
 }
 
-/// Tells a node what to trust. Its query `issuer=FINGERPRINT` names the CA of its certificates.
+/// Returns the trust bundle for a node. The query `issuer=FINGERPRINT` names the CA of the node's certificates.
 async fn node_authority(
     State(api): State<Api>,
     Path(node): Path<String>,
@@ -88,7 +88,7 @@ impl Api {
         self.store.linearizable().await.map_err(|error| read_failed(&error))
     }
 
-    /// A transaction that does not hold has lost against an equivalent one.
+    /// A failed compare means that an equivalent transaction committed first.
     async fn propose(&self, txn: Txn) -> Result<(), Status> {
         self.store.propose(txn).await.map(drop).map_err(|error| propose_failed(&error))
     }
