@@ -1,4 +1,4 @@
-//! Counts what the objects of a namespace use, from a snapshot of the store.
+//! Counts the resource usage of a namespace's objects, from a snapshot of the store.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -48,7 +48,7 @@ pub(crate) fn quotas(snapshot: &Snapshot, namespace: &str) -> Vec<ResourceQuota>
     snapshot.range(&quota_range(Some(namespace))).filter_map(|(_, entry)| try_decode(entry).ok()).collect()
 }
 
-/// Counts one namespace. It remembers each object's usage, so a recount decodes only what has changed.
+/// Counts one namespace. It caches each object's usage, so a recount decodes only changed objects.
 #[derive(Default)]
 pub(crate) struct Counter {
     known: HashMap<Bytes, (Revision, Arc<Usage>)>,

@@ -43,7 +43,7 @@ pub struct Gate {
     accounts: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Account>>>>,
 }
 
-/// What a member knows of one namespace.
+/// A member's quota state for one namespace.
 #[derive(Default)]
 struct Account {
     /// The revisions of the quotas from which `limits` were read.
@@ -158,7 +158,7 @@ struct Write<'a> {
 }
 
 impl Account {
-    /// What the write is charged under each quota of this state.
+    /// The write's charge under each quota of this state.
     fn charges(&mut self, snapshot: &Snapshot, write: &Write<'_>) -> Result<Vec<Amounts>, String> {
         let Write { request, new, old } = write;
         self.read_limits(snapshot, request.namespace);

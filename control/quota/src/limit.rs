@@ -1,4 +1,4 @@
-//! A quota's spec, and its decisions: what a write is charged, and whether that fits.
+//! A quota's spec, and its decisions: the charge of a write, and whether that fits.
 
 use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::{
@@ -101,7 +101,7 @@ impl Limit {
         })
     }
 
-    /// By how much a write of an object under `root` raises the quota's usage. What it lowers is left out.
+    /// By how much a write of an object under `root` raises the quota's usage. Decreases are omitted.
     pub(crate) fn charge(&self, root: &str, new: &Usage, old: Option<&Usage>, now: Timestamp) -> Amounts {
         let used = |hard: &Hard, usage: Option<&Usage>| {
             usage.filter(|usage| self.selects(usage)).map_or(Amount::ZERO, |usage| hard.used_by(usage, now))
@@ -114,7 +114,7 @@ impl Limit {
             .collect()
     }
 
-    /// The error is the clause of a Forbidden response.
+    /// The error is the reason for a Forbidden response.
     pub(crate) fn check(&self, used: &Amounts, charge: &Amounts) -> Result<(), String> {
         let mut exceeded = Vec::new();
         for hard in &self.hard {

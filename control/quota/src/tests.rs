@@ -1,4 +1,4 @@
-//! Tests of what objects are charged under a quota.
+//! Tests of the charges of objects under a quota.
 
 use isopod_spec::registry;
 use k8s_openapi::jiff::Timestamp;
@@ -8,7 +8,7 @@ use crate::gate::fence;
 use crate::limit::Limit;
 use crate::usage::Usage;
 
-/// What creating the object is charged under a quota with this spec.
+/// The charge for creating the object under a quota with this spec.
 fn charge(spec: &Value, kind: &str, object: &Value) -> String {
     let limit = Limit::of(&serde_json::from_value(json!({"spec": spec})).unwrap());
     let kind = registry::builtin().by_typed_name(kind).unwrap();

@@ -1,4 +1,4 @@
-//! What one object uses, by the resource names of quotas.
+//! The usage of one object, by the resource names of quotas.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ type Quantities = BTreeMap<String, Quantity>;
 
 pub(crate) const STORAGE_CLASS_DOMAIN: &str = ".storageclass.storage.k8s.io/";
 
-/// What a pod, a Service or a claim uses besides its `count/…`.
+/// The usage of a pod, a Service or a claim, apart from its `count/…`.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Usage {
     pub(crate) amounts: Amounts,
@@ -28,7 +28,7 @@ pub(crate) struct Usage {
     pub(crate) expires: Option<Timestamp>,
 }
 
-/// What the scopes of a quota select by.
+/// The properties that a quota's scopes select by.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) enum Scope {
     #[default]
@@ -87,8 +87,8 @@ fn of_pod(pod: &Pod) -> Usage {
     Usage { amounts, scope, expires }
 }
 
-/// The containers and sidecars together, or an init container with the sidecars before it if that is more. What the pod
-/// states as a whole takes their place.
+/// The sum of the containers and sidecars, or an init container plus the sidecars before it if that is more. Pod-level
+/// resources override this.
 fn total(spec: &PodSpec, list: fn(&ResourceRequirements) -> Option<&Quantities>) -> Amounts {
     let stated = |resources: &Option<ResourceRequirements>| parse(resources.as_ref().and_then(list));
     let (mut running, mut peak) = (Amounts::new(), Amounts::new());
