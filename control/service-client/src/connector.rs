@@ -43,9 +43,9 @@ const MESSAGE_BYTES_MAX: usize = 32 << 10;
 /// How a member finds and reaches pods.
 #[derive(Clone)]
 pub struct Network {
-    /// Has the Services, pods and nodes.
+    /// The source of Services, pods and nodes.
     pub store: Store,
-    /// Reaches the nodes.
+    /// The client for nodes.
     pub nodes: Arc<dyn NodeApi>,
 }
 
@@ -62,7 +62,7 @@ impl Connection for Box<dyn Stream> {
 #[derive(Clone)]
 pub(crate) struct Connector {
     pub(crate) network: Network,
-    /// Of the pods.
+    /// The namespace of the pods.
     pub(crate) namespace: Arc<str>,
     /// The name that the server's certificate must have.
     pub(crate) server: ServerName<'static>,

@@ -26,7 +26,7 @@ pub struct ServicePort {
 pub struct Unresolved {
     /// The reason of an APIService's condition.
     pub reason: &'static str,
-    /// Names the Service.
+    /// A message that names the Service.
     pub message: String,
 }
 

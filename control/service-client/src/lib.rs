@@ -27,13 +27,13 @@ pub use self::connector::Network;
 pub use self::endpoints::{ServicePort, Unresolved};
 pub use self::tls::Trust;
 
-/// Endpoints of a Service that one request tries to connect to.
+/// Maximum endpoints of a Service that one request tries to connect to.
 const ATTEMPTS_MAX: usize = 3;
 /// Idle connections per endpoint, and how long they are kept. Each occupies a port-forward session of its node.
 const IDLE_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where requests go.
+/// The destination of a client's requests.
 #[derive(Debug, Clone)]
 pub enum Destination {
     /// A host and an optional port, which defaults to 443.
@@ -120,7 +120,7 @@ impl Client {
     }
 }
 
-/// The causes of a client error, whose own text says nothing.
+/// The causes of a client error, whose own message is uninformative.
 fn causes(error: &legacy::Error) -> String {
     let causes: Vec<String> =
         std::iter::successors(error.source(), |cause| (*cause).source()).map(ToString::to_string).collect();
