@@ -4,30 +4,30 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::{BoxBody, UnsyncBoxBody};
 
-/// An error of a body that is being sent: the connection ends.
+/// An error while sending a body, which ends the connection.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Body of an answer: whole, or a stream (large lists, watches, logs).
+/// A response body: buffered, or a stream (large lists, watches, logs).
 pub type ResponseBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// Body of a request.
 pub type RequestBody = BoxBody<Bytes, BoxError>;
 
-/// So much of a body that is too large is read and thrown away.
+/// Maximum bytes drained from an oversized body.
 const DISCARDED_BYTES_MAX: usize = 16 << 20;
 
-/// Why a body is not there as a whole.
+/// Why a body could not be read completely.
 #[derive(Debug)]
 pub enum CollectError {
-    /// It has more bytes than it may have.
+    /// It exceeds the size limit.
     TooLarge,
-    /// No more may be held.
+    /// The memory quota is exhausted.
     NoRoom,
-    /// The connection broke.
+    /// The connection failed.
     Broken(BoxError),
 }
 
-/// Reads a body of at most `bytes_max` bytes; `may_hold` is asked before each piece is kept.
+/// Reads a body of at most `bytes_max` bytes; `may_hold` is called before each chunk is buffered.
 pub async fn collect<B>(
     mut body: B,
     bytes_max: usize,
@@ -54,7 +54,7 @@ where
     Ok(collected.freeze())
 }
 
-/// The whole answer of somebody who was asked.
+/// Reads a whole response body of at most `bytes_max` bytes.
 pub async fn read_response(body: ResponseBody, bytes_max: usize) -> Result<Bytes, BoxError> {
     collect(body, bytes_max, |_| true).await.map_err(|error| match error {
         CollectError::Broken(error) => error,
@@ -62,7 +62,8 @@ pub async fn read_response(body: ResponseBody, bytes_max: usize) -> Result<Bytes
     })
 }
 
-/// Reads on for a while: a client hears no answer while it sends, and is cut off if it is not heard out.
+/// Drains a limited amount of a body. A client reads no response while it is sending, and would otherwise see the
+/// connection reset.
 pub async fn discard<B>(body: &mut B)
 where
     B: http_body::Body<Data = Bytes, Error = BoxError> + Unpin,

@@ -26,7 +26,7 @@ use crate::body::{BoxError, RequestBody, ResponseBody};
 use crate::node_api::{NodeApi, NodeUnreachable};
 use crate::tunnels::Tunnels;
 
-/// Time to connect, including TLS.
+/// The connect timeout, including TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Nodes redial every second, so a member that has just started has their tunnels within this time.
 const TUNNEL_WAIT: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ pub struct NodeClient {
 }
 
 impl NodeClient {
-    /// A client that shows the member's certificate and trusts the cluster's authority only.
+    /// A client that presents the member's certificate and trusts only the cluster's authority.
     pub fn new(tls: rustls::ClientConfig, tunnels: Tunnels) -> NodeClient {
         NodeClient { tls: Arc::new(tls).into(), tunnels }
     }

@@ -10,10 +10,10 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::body::{BoxError, RequestBody, ResponseBody};
 
-/// Asks a node's own server. Implemented where the cluster's certificates are.
+/// Sends requests to a node's server. The implementation has the cluster's certificates.
 pub trait NodeApi: Send + Sync {
-    /// Sends a request, whose URI is a path, to the node's server; bodies stream. With headers that ask for an upgrade,
-    /// and an answer that grants it, the connection is the answer's [`hyper::upgrade::OnUpgrade`].
+    /// Sends a request, whose URI is a path, to the node's server; bodies stream. If the request asks for an upgrade
+    /// and the response grants it, the connection is in the response's [`hyper::upgrade::OnUpgrade`].
     fn ask<'a>(
         &'a self,
         node: &'a Node,
@@ -36,7 +36,7 @@ pub trait NodeApi: Send + Sync {
         }
     }
 
-    /// DELETE of `path`; only the answer's code matters.
+    /// DELETE of `path`; only the response's status code matters.
     fn delete<'a>(
         &'a self,
         node: &'a Node,
@@ -56,13 +56,13 @@ fn bare(method: Method, node: &Node, path_and_query: &str) -> Result<Request<Req
     request.map_err(|error| NodeUnreachable::new(node, error))
 }
 
-/// A node's server could not be asked.
+/// A node's server could not be reached.
 #[derive(Debug, thiserror::Error)]
 #[error("node {node} cannot be reached: {source}")]
 pub struct NodeUnreachable {
     /// The node.
     pub node: String,
-    /// Why not.
+    /// The cause.
     pub source: BoxError,
 }
 

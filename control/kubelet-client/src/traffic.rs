@@ -1,4 +1,4 @@
-//! Asks the proxies of nodes about the requests that they route.
+//! Queries the proxies of nodes about the requests that they route.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use serde::de::DeserializeOwned;
 use crate::body::{BoxError, read_response};
 use crate::node_api::{NodeApi, NodeUnreachable};
 
-/// Time in which a node must have answered.
+/// Timeout for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Nodes that are asked at once.
+/// Maximum nodes queried concurrently.
 const AT_ONCE: usize = 32;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// What several nodes have counted.
+/// The traffic reports of several nodes.
 #[derive(Debug, Default)]
 pub struct Reports {
     /// With the name of each node that responded.
@@ -30,7 +30,7 @@ pub struct Reports {
     pub missing: Vec<NodeUnreachable>,
 }
 
-/// Whether the node is ready, and so expected to answer.
+/// Whether the node is ready, and so expected to respond.
 pub fn is_ready(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
@@ -50,14 +50,14 @@ pub async fn reports(api: &dyn NodeApi, nodes: Vec<Arc<Node>>, namespace: Option
     all
 }
 
-/// The Services for which a node holds requests. With the version of its last answer, waits for news.
+/// The Services for which a node holds requests. If `after` is the version of its last response, waits for a change.
 pub async fn demand(api: &dyn NodeApi, node: &Node, after: Option<u64>) -> Result<Demand, NodeUnreachable> {
     let path =
         after.map_or_else(|| DEMAND_PATH.to_owned(), |version| format!("{DEMAND_PATH}?after={version}"));
     ask(api, node, &path, None, DEMAND_WAIT + TIMEOUT).await
 }
 
-/// Has all these nodes carry out the checks. Returns the least idle time of each, in milliseconds: 0 without nodes.
+/// Runs the checks on all these nodes. Returns each check's minimum idle time in milliseconds, or 0 without nodes.
 pub async fn check_idle(
     api: &dyn NodeApi,
     nodes: &[Arc<Node>],

@@ -21,7 +21,7 @@ use crate::body::{BoxError, ResponseBody};
 const PROTOCOL: &str = "isopod-tunnel/1";
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node may know this member under several addresses. One tunnel more than this closes its oldest.
+/// Maximum tunnels per node, which may reach this member under several addresses. A further one closes the oldest.
 const PER_NODE_MAX: usize = 4;
 /// Nodes allow 1,024 streams. The connection window covers them all, so that a stalled stream blocks no other.
 const STREAM_WINDOW: u32 = 256 << 10;
@@ -47,7 +47,7 @@ impl Tunnels {
         Tunnels { open: watch::Sender::default(), tasks: TaskTracker::new(), stopping }
     }
 
-    /// Whether a request asks to become a tunnel.
+    /// Whether a request is a tunnel upgrade.
     pub fn is_requested(headers: &HeaderMap) -> bool {
         headers.get(header::UPGRADE).is_some_and(|protocol| protocol == PROTOCOL)
     }

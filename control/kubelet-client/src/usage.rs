@@ -13,30 +13,30 @@ use tokio::time::Instant;
 use crate::body::{BoxError, read_response};
 use crate::node_api::{NodeApi, NodeUnreachable};
 
-/// A kubelet leaves out disks and networks when it is asked like this.
+/// With this query, a kubelet omits disk and network statistics.
 const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
-/// How long an answer is remembered: nodes do not measure more often.
+/// How long a response is cached: nodes do not measure more often.
 const KEPT: Duration = Duration::from_secs(3);
-/// Time in which a node must have answered.
+/// Timeout for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Nodes that are asked at once.
+/// Maximum nodes queried concurrently.
 const AT_ONCE: usize = 32;
-/// Largest answer: ten thousand pods have some six million bytes.
+/// Maximum response size: ten thousand pods take about 6 MB.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// Asks nodes what they use.
+/// Fetches and caches the resource usage of nodes.
 pub struct Usage {
     nodes: Arc<dyn NodeApi>,
-    /// By the node's name; what is too old goes with the next answer.
+    /// Keyed by node name; expired entries are removed when the next response arrives.
     known: Mutex<HashMap<String, (Instant, Arc<Summary>)>>,
 }
 
-/// What several nodes said.
+/// The usage summaries of several nodes.
 #[derive(Debug, Default)]
 pub struct Summaries {
     /// The summaries of the nodes that responded.
     pub summaries: Vec<Arc<Summary>>,
-    /// Nodes that said nothing.
+    /// The nodes that did not respond.
     pub missing: Vec<NodeUnreachable>,
 }
 
@@ -46,7 +46,7 @@ impl Usage {
         Usage { nodes, known: Mutex::default() }
     }
 
-    /// What a node and its pods use.
+    /// The resource usage of a node and its pods.
     pub async fn of(&self, node: &Node) -> Result<Arc<Summary>, NodeUnreachable> {
         let name = node.metadata.name.clone().unwrap_or_default();
         if let Some(known) = self.remembered(&name) {
@@ -59,7 +59,7 @@ impl Usage {
         Ok(summary)
     }
 
-    /// What all these nodes and their pods use.
+    /// The resource usage of all these nodes and their pods.
     pub async fn of_all(&self, nodes: impl IntoIterator<Item = Arc<Node>>) -> Summaries {
         let asked = nodes.into_iter().map(|node| async move { self.of(&node).await });
         let mut asked = futures::stream::iter(asked).buffer_unordered(AT_ONCE);
@@ -84,7 +84,7 @@ impl Usage {
             return Err(unreachable(format!("it responded with {}", parts.status).into()));
         }
         let json = read_response(body, RESPONSE_BYTES_MAX).await.map_err(unreachable)?;
-        // That of a full node takes a while.
+        // Parsing the summary of a full node is slow.
         let read = tokio::task::spawn_blocking(move || serde_json::from_slice(&json)).await;
         let summary = read.map_err(|error| unreachable(error.into()))?;
         summary.map(Arc::new).map_err(|error| unreachable(error.into()))
