@@ -12,11 +12,11 @@ use serde::Serialize;
 
 /// How long samples and timeline entries are kept.
 pub(crate) const RETENTION_MS: u64 = 3_600_000;
-/// Rows in all samples together.
+/// Maximum rows across all samples.
 const ROWS_MAX: usize = 20_480;
-/// Distinct edges in all samples together.
+/// Maximum distinct edges across all samples.
 const EDGES_MAX: usize = 2_048;
-/// Counters of the previous round, one for each node and edge.
+/// Maximum counters from the previous round, one per node and edge.
 const BASELINES_MAX: usize = 16_384;
 
 /// A caller and the Service that it calls.

@@ -52,8 +52,8 @@ impl Dashboard {
         path == "/ui" || path.starts_with("/ui/") || path.starts_with(API_PREFIX)
     }
 
-    /// Responds to a request on a connection of `peer`. The page is public; the API routes need authentication, and
-    /// each checks the caller's rights to what it returns.
+    /// Responds to a request on a connection from `peer`. The page is public; the API routes need authentication, and
+    /// each checks the caller's permissions for the data it returns.
     pub fn handle<B>(
         &self,
         peer: Arc<Identity>,

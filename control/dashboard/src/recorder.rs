@@ -23,7 +23,7 @@ const INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
 /// How often, and for how long, the pods of a lost node are checked for replacements.
 const REPLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(900);
-/// Workloads whose replacement is tracked at once.
+/// Maximum workloads whose replacement is tracked at once.
 const DISPLACED_MAX: usize = 1_000;
 
 /// Never returns.
@@ -120,7 +120,7 @@ async fn follow_nodes(state: &State) {
         if let Some(mut watch) = watch {
             let mut next_check = Instant::now();
             loop {
-                // Cancel-safe: a watch hands out events only when it returns.
+                // Cancel-safe: a watch consumes events only when it returns.
                 tokio::select! {
                     events = watch.next() => {
                         let Ok(events) = events else { break };

@@ -1,4 +1,4 @@
-//! The routes under `/isopod/v1/dashboard/`. Each requires the right to list the objects that it summarizes.
+//! The routes under `/isopod/v1/dashboard/`. Each requires permission to list the objects that it summarizes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ impl Call {
     }
 }
 
-/// Who the viewer is and what they may see. Fails without a quorum, so the page uses it as its heartbeat.
+/// The viewer's identity and permissions. Fails without a quorum, so the page uses it as its heartbeat.
 async fn viewer(state: Shared, call: Call) -> Result<Vec<u8>, Status> {
     let snapshot = state.config.objects.linearizable().await?;
     let may_list = |resource: &str, namespace: &str| {
@@ -196,7 +196,7 @@ async fn traffic(state: Shared, call: Call) -> Result<Vec<u8>, Status> {
     let visible = |key: &EdgeKey| match &key.from {
         Client::Workload { namespace: caller, .. } if caller == namespace => Some(key.clone()),
         _ if !call.includes(&key.namespace) => None,
-        // The names of other tenants' workloads are not the viewer's to see.
+        // The viewer must not see the names of other tenants' workloads.
         Client::Workload { .. } if !sees_all => Some(EdgeKey { from: Client::Other, ..key.clone() }),
         _ => Some(key.clone()),
     };

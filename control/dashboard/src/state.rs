@@ -15,7 +15,7 @@ use crate::timeline::Timeline;
 
 /// The parts of a member that the dashboard uses.
 pub struct Config {
-    /// The API, which explanations read with the viewer's rights.
+    /// The API, which explanations read with the viewer's permissions.
     pub api: Arc<Api>,
     /// Authentication and authorization.
     pub access: Access,

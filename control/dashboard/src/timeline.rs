@@ -31,7 +31,7 @@ pub struct TimelineEntry {
     pub kind: EntryKind,
     /// The namespace of replaced pods; otherwise empty.
     pub namespace: String,
-    /// A description for people.
+    /// A human-readable description.
     pub text: String,
 }
 

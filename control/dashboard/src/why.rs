@@ -1,4 +1,4 @@
-//! Explains an object as `isopod why` does, reading through the API with the viewer's rights.
+//! Explains an object as `isopod why` does, reading through the API with the viewer's permissions.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::state::Config;
 
-/// The size of a list that is still decoded; about 3,000 pods.
+/// Maximum size of a list that is decoded; about 3,000 pods.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) struct ViewerSource<'a> {
