@@ -26,7 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::checks;
 
-/// On a Secret that was issued by ACME: the directory. No other Secret is ever overwritten.
+/// The annotation with the ACME directory on a Secret issued by ACME. No other Secret is ever overwritten.
 const DIRECTORY: &str = "isopod.dev/acme-directory";
 const ACCOUNT_NAMESPACE: &str = "kube-system";
 const ACCOUNT_SECRET: &str = "isopod-acme-account";
@@ -36,9 +36,9 @@ const CONCURRENT_ORDERS: usize = 8;
 /// How long nodes get to learn of a new host or account before its challenge is validated.
 const PROPAGATION: Duration = Duration::from_secs(2);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(180);
-/// The least time between two orders for one Secret.
+/// The minimum time between two orders for one Secret.
 const PAUSE: Duration = Duration::from_secs(10);
-/// Seconds after each failure in a row. Let's Encrypt allows five failed validations of a host per hour.
+/// Backoff in seconds after each consecutive failure. Let's Encrypt allows five failed validations of a host per hour.
 const BACKOFF: [u64; 5] = [10, 60, 360, 2160, 3600];
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -52,7 +52,7 @@ pub struct AcmeConfig {
 }
 
 impl AcmeConfig {
-    /// `ca_file` replaces the system's roots for the connection to `directory`. `Err` says what is wrong.
+    /// `ca_file` replaces the system's roots for the connection to `directory`. `Err` describes the problem.
     pub fn new(
         directory: String,
         email: Option<String>,

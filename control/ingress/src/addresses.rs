@@ -1,4 +1,4 @@
-//! The addresses at which ready nodes serve the public.
+//! The public addresses of ready nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -7,7 +7,7 @@ use isopod_routes::annotations::{HTTP_LISTEN, HTTPS_LISTEN};
 use isopod_spec::helpers;
 use k8s_openapi::api::core::v1::Node;
 
-/// Addresses in one status; the Gateway API allows no more.
+/// Maximum addresses in one status, as the Gateway API allows.
 const ADDRESSES_MAX: usize = 16;
 
 /// The ports at each address.

@@ -51,7 +51,7 @@ pub(crate) fn stored_secret(snapshot: &Snapshot, id: &Id) -> Option<Secret> {
     try_decode(snapshot.get(&registry::kind_of::<Secret>().key(id.namespace(), id.name()))?).ok()
 }
 
-/// What matters about a usable certificate.
+/// The relevant properties of a usable certificate.
 pub(crate) struct Inspected {
     pub(crate) not_before: Timestamp,
     pub(crate) not_after: Timestamp,

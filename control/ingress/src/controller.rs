@@ -26,7 +26,7 @@ use crate::status::{self, Writer};
 
 /// Events expire after an hour, so a lasting problem is reported again.
 const REPEAT_AFTER: Duration = Duration::from_secs(30 * 60);
-/// Events about one object at a time.
+/// Maximum events reported for one object at a time.
 const EVENTS_MAX: usize = 10;
 /// A certificate's expiry is checked at least this often.
 const RECHECK_AFTER: Duration = Duration::from_secs(3600);
@@ -43,7 +43,7 @@ pub struct IngressController {
     reported: HashMap<Id, (Vec<Problem>, Timestamp)>,
 }
 
-/// What to do about one object.
+/// The planned work for one object.
 pub struct Plan(Work);
 
 enum Work {
@@ -178,7 +178,7 @@ impl IngressController {
             self.reported.remove(&id);
             return Planned::nothing();
         };
-        // A newer version is on its way, and will be planned for.
+        // A newer version is pending, and will be planned when it arrives.
         if !self.router.is_current(&id, &document) {
             return Planned::nothing();
         }

@@ -9,7 +9,7 @@ use crate::addresses::Addresses;
 /// The length that the upstream definitions allow for a condition's message is 32,768.
 const MESSAGE_CHARS_MAX: usize = 2048;
 
-/// What is common to the conditions of one object.
+/// The context shared by the conditions of one object.
 pub(crate) struct Writer<'a> {
     /// The stored status.
     pub(crate) old: &'a Value,
@@ -37,7 +37,8 @@ pub(crate) fn no_listener() -> Problem {
 }
 
 impl Writer<'_> {
-    /// A condition that holds unless there is a problem. It keeps its time from `old` while its status stays.
+    /// A condition that is true unless there is a problem. It keeps the transition time from `old` if its status is
+    /// unchanged.
     fn condition(&self, old: &Value, kind: &str, problem: Option<&Problem>) -> Value {
         let status = if problem.is_none() { "True" } else { "False" };
         let before =
@@ -121,7 +122,7 @@ impl Writer<'_> {
         })
     }
 
-    /// Entries of other controllers stay. `None` if there is nothing to write.
+    /// Preserves the entries of other controllers. `None` if there is nothing to write.
     pub(crate) fn http_route(
         &self,
         compiled: Option<&Compiled>,
