@@ -54,9 +54,9 @@ use crate::supervise::Report;
 /// Maximum number of concurrent API writes.
 const WRITES: usize = 64;
 /// Maximum number of pods whose files are deleted concurrently; each uses a thread.
-const CLEANINGS: usize = 8;
+const CONCURRENT_CLEANUPS: usize = 8;
 /// Maximum number of events from each source that are handled before planning, so that one plan covers them all.
-const TOGETHER: usize = 128;
+const EVENT_BATCH: usize = 128;
 /// Capacity of the probe report channel; probes wait when it is full.
 const REPORTS: usize = 1024;
 /// Interval at which every pod is reconciled even without an event, to correct anything that was missed. With 10,000
@@ -77,13 +77,13 @@ pub struct Agent {
     clock: Clock,
     tasks: JoinSet<Outcome>,
     /// Number of cleanup tasks in `tasks`.
-    tidying: usize,
+    pending_cleanups: usize,
     writes: Arc<Semaphore>,
-    cleanings: Arc<Semaphore>,
+    cleanups: Arc<Semaphore>,
     reports: mpsc::Receiver<Report>,
     reporter: mpsc::Sender<Report>,
     health: health::Shared,
-    leave: ShutdownMode,
+    shutdown_mode: ShutdownMode,
     leaving: Option<Shutdown>,
     resume: Option<resume::Resume>,
     asked: AgentInbox,
@@ -111,13 +111,13 @@ enum Outcome {
     /// The result of reading the Node for the pods that await admission.
     NodeRead(Vec<Uid>, Option<Box<Node>>),
     /// A cleanup task finished.
-    Tidied,
+    CleanedUp,
     /// A cleanup task finished; carries the Docker removal if that failed.
     Cleared(Option<cleanup::Removal>),
     /// A retried Docker removal succeeded.
-    CaughtUp,
+    RemovalRetried,
     /// Pods exceeded the size limits of their volumes.
-    Outgrown(Vec<LimitExceeded>),
+    VolumeLimitsExceeded(Vec<LimitExceeded>),
 }
 
 impl Agent {
@@ -142,12 +142,12 @@ impl Agent {
             clock: Clock::new(),
             tasks: JoinSet::new(),
             writes: Arc::new(Semaphore::new(WRITES)),
-            cleanings: Arc::new(Semaphore::new(CLEANINGS)),
-            tidying: 0,
+            cleanups: Arc::new(Semaphore::new(CONCURRENT_CLEANUPS)),
+            pending_cleanups: 0,
             reports,
             reporter,
             health: health::Shared::default(),
-            leave: ShutdownMode::AtOnce,
+            shutdown_mode: ShutdownMode::AtOnce,
             leaving: None,
             resume: None,
             asked,
@@ -169,27 +169,27 @@ impl Agent {
     }
 
     /// Sets how pods are handled at node shutdown.
-    pub fn with_leave(self, leave: ShutdownMode) -> Self {
-        Self { leave, ..self }
+    pub fn with_leave(self, shutdown_mode: ShutdownMode) -> Self {
+        Self { shutdown_mode, ..self }
     }
 
-    /// Runs the loop. Cancelling `leave` starts a graceful shutdown according to the [`ShutdownMode`]. Cancelling
+    /// Runs the loop. Cancelling `graceful` starts a graceful shutdown according to the [`ShutdownMode`]. Cancelling
     /// `shutdown` ends the loop at once; the agent's next run resumes the pods.
-    pub async fn run(mut self, leave: CancellationToken, shutdown: CancellationToken) {
+    pub async fn run(mut self, graceful: CancellationToken, shutdown: CancellationToken) {
         let mut services = self.starter.services.clone();
         // Cancel-safe: no pod starts before the Services are synced, so there is none to stop.
         tokio::select! {
             () = services.synced() => {}
-            () = leave.cancelled() => return,
+            () = graceful.cancelled() => return,
             () = shutdown.cancelled() => return,
         }
-        self.mind_volumes();
+        self.watch_volume_limits();
         let mut changes = pod_watch::changes(&self.client, &self.cache, &self.node_name);
-        while self.wait(&mut changes, &leave, &shutdown).await.is_some() {
-            self.take_what_is_ready(&mut changes);
-            self.settle();
-            if self.has_left() {
-                self.tidied(&shutdown).await;
+        while self.wait(&mut changes, &graceful, &shutdown).await.is_some() {
+            self.handle_ready_events(&mut changes);
+            self.reconcile();
+            if self.advance_shutdown() {
+                self.wait_for_cleanup(&shutdown).await;
                 break;
             }
         }
@@ -201,24 +201,24 @@ impl Agent {
     }
 
     /// Runs a cleanup task in the background.
-    fn tidy(&mut self, work: impl Future<Output = ()> + Send + 'static) {
-        self.tidying += 1;
+    fn spawn_cleanup(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        self.pending_cleanups += 1;
         self.tasks.spawn(async move {
             work.await;
-            Outcome::Tidied
+            Outcome::CleanedUp
         });
     }
 
-    fn mind_volumes(&mut self) {
+    fn watch_volume_limits(&mut self) {
         let volumes = self.starter.volumes.clone();
-        self.tasks.spawn(async move { Outcome::Outgrown(volumes.outgrown().await) });
+        self.tasks.spawn(async move { Outcome::VolumeLimitsExceeded(volumes.outgrown().await) });
     }
 
     /// Waits for the next event and handles it. Returns `None` when the loop must exit.
     async fn wait(
         &mut self,
         changes: &mut Changes,
-        leave: &CancellationToken,
+        graceful: &CancellationToken,
         shutdown: &CancellationToken,
     ) -> Option<()> {
         let timer = self.timers.next();
@@ -227,28 +227,28 @@ impl Agent {
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return None,
-            () = leave.cancelled(), if round.is_none() => match self.leave {
+            () = graceful.cancelled(), if round.is_none() => match self.shutdown_mode {
                 // No controller would see the pods terminate and replace them, so the next run resumes them.
                 ShutdownMode::EndPods { period, .. } if self.cache.is_offline() => {
                     tracing::warn!("no member is reachable: stopping containers, keeping pods for the next start");
-                    self.leave = ShutdownMode::StopContainers { period };
+                    self.shutdown_mode = ShutdownMode::StopContainers { period };
                     return None;
                 }
-                ShutdownMode::EndPods { .. } => self.leave(),
+                ShutdownMode::EndPods { .. } => self.begin_shutdown(),
                 ShutdownMode::StopContainers { .. } | ShutdownMode::AtOnce => return None,
             },
             () = until_instant(round) => {}
             Some(outcome) = self.tasks.join_next() => self.finished(outcome),
             Some(report) = self.reports.recv() => self.found(report),
-            Some(question) = self.asked.0.recv() => self.answer(question),
+            Some(request) = self.asked.0.recv() => self.answer(request),
             change = changes.next() => self.changed(change?),
             () = until(timer) => {}
         }
         Some(())
     }
 
-    fn take_what_is_ready(&mut self, changes: &mut Changes) {
-        for _ in 0..TOGETHER {
+    fn handle_ready_events(&mut self, changes: &mut Changes) {
+        for _ in 0..EVENT_BATCH {
             // One of each per round, so that a flood of outcomes cannot starve the watch.
             let outcome = self.tasks.try_join_next().map(|outcome| self.finished(outcome));
             let report = self.reports.try_recv().ok().map(|report| self.found(report));
@@ -260,19 +260,19 @@ impl Agent {
     }
 
     /// Reconciles every queued pod and every pod whose timer is due.
-    fn settle(&mut self) {
+    fn reconcile(&mut self) {
         if !self.listed {
             return;
         }
         let now = Timestamp::now();
-        self.heed_clock(now);
+        self.check_clock(now);
         self.begin_resume(now);
         while let Some(uid) = self.timers.pop_due(now) {
             self.mark(&uid);
         }
         while let Some(uid) = self.marked.pop_front() {
             let began = Instant::now();
-            self.settle_pod(&uid, now);
+            self.reconcile_pod(&uid, now);
             self.starter.work.pod_looked_at(began.elapsed());
         }
         self.end_resume();

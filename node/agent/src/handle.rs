@@ -12,7 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::sample::TrackedContainer;
 
 /// Capacity of the request channel; senders wait when it is full.
-const QUESTIONS: usize = 8;
+const REQUEST_CAPACITY: usize = 8;
 
 /// The agent's current view of a pod, limited to data that is available without unpacking it.
 pub struct PodSummary {
@@ -58,7 +58,7 @@ pub struct AgentInbox(pub mpsc::Receiver<AgentRequest>);
 
 /// Creates a handle and its inbox.
 pub fn channel() -> (AgentHandle, AgentInbox) {
-    let (sender, receiver) = mpsc::channel(QUESTIONS);
+    let (sender, receiver) = mpsc::channel(REQUEST_CAPACITY);
     (AgentHandle(sender), AgentInbox(receiver))
 }
 

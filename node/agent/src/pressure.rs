@@ -36,7 +36,7 @@ use crate::usage::{ContainerUsage, Usage};
 /// ends its pods.
 const PERIOD: Duration = Duration::from_secs(3);
 /// The longest wait for an evicted pod to release its resources before the next eviction.
-const ENDING: Duration = Duration::from_secs(30);
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The eviction settings.
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ pub struct Monitor {
     collected_at: Instant,
     seen: LastObserved,
     /// The signal of the last event, while that pressure lasts.
-    told: Option<Signal>,
+    reported: Option<Signal>,
     /// The eviction in progress: a token that is cancelled when the pod's resources are released, and the start time.
     ending: Option<(CancellationToken, Instant)>,
     /// By pod, the lowest usage of its PersistentVolumeClaims during this shortage.
@@ -120,7 +120,7 @@ impl Monitor {
         files: Files,
     ) -> Self {
         let (machine, node_name) = (Machine::new(data_dir.to_owned()), usage.node_name().to_owned());
-        let (seen, told, ending, claimed) = Default::default();
+        let (seen, reported, ending, claimed) = Default::default();
         let collected_at = Instant::now();
         Self {
             config,
@@ -133,7 +133,7 @@ impl Monitor {
             files,
             collected_at,
             seen,
-            told,
+            reported,
             ending,
             claimed,
         }
@@ -144,9 +144,10 @@ impl Monitor {
         let looks = async {
             loop {
                 // Before the check, so that its readings include the released resources.
-                self.ending.take_if(|(freed, since)| freed.is_cancelled() || since.elapsed() >= ENDING);
+                self.ending
+                    .take_if(|(freed, since)| freed.is_cancelled() || since.elapsed() >= EVICTION_TIMEOUT);
                 if let Some(shortage) = self.look().await {
-                    self.relieve(&shortage).await;
+                    self.evict_one(&shortage).await;
                 }
                 tokio::time::sleep(PERIOD).await;
             }
@@ -172,15 +173,15 @@ impl Monitor {
         });
         let signal = plan.short_of.map(|shortage| shortage.signal);
         if let Some(signal) = signal
-            && self.told != Some(signal)
+            && self.reported != Some(signal)
         {
             let message = format!("Attempting to reclaim {}", signal.resource());
             self.events.node(&self.node_name, Kind::Warning, "EvictionThresholdMet", message);
         }
-        if self.told != signal {
+        if self.reported != signal {
             self.claimed.clear();
         }
-        self.told = signal;
+        self.reported = signal;
         // Some file systems show freed space only later.
         plan.short_of.filter(|it| !(has_collected && matches!(it.signal, Signal::Storage | Signal::Inodes)))
     }
@@ -213,7 +214,7 @@ impl Monitor {
     }
 
     /// Evicts one pod, unless an eviction is in progress.
-    async fn relieve(&mut self, shortage: &Shortage) {
+    async fn evict_one(&mut self, shortage: &Shortage) {
         if self.ending.is_some() {
             return;
         }

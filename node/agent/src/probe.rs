@@ -124,7 +124,7 @@ pub(crate) async fn get(
     // Boxed, because the caller's future lives as long as the container, and most containers have no hook.
     match Box::pin(attempt::check(declared::http_check(action, container), timeout, target)).await {
         Outcome::Passed | Outcome::Refused(_) => Ok(()),
-        Outcome::Failed(message) | Outcome::NotAsked(message) => Err(message),
+        Outcome::Failed(message) | Outcome::Invalid(message) => Err(message),
     }
 }
 
@@ -226,7 +226,7 @@ impl Active {
                 (self.streak.record(Verdict::Good), None)
             }
             // An invalid probe does not count against the container.
-            Outcome::NotAsked(message) => (None, Some(message)),
+            Outcome::Invalid(message) => (None, Some(message)),
             Outcome::Failed(message) | Outcome::Refused(message) => {
                 self.results.failed.inc();
                 (self.streak.record(Verdict::Bad), Some(message))

@@ -42,7 +42,7 @@ const RENEW: Duration = Duration::from_secs(10);
 /// How often the Node object is checked when nothing has changed locally.
 const REPORT: Duration = Duration::from_secs(300);
 /// How often to poll for local changes, such as added or removed images.
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout of the last Lease write before a restart.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -176,10 +176,10 @@ impl Registration {
         if self.is_registered {
             return Ok(());
         }
-        self.look_at_docker().await;
+        self.poll_docker().await;
         let mut retry = Retry::default();
-        while let Err(error) = self.introduce().await {
-            if !may_pass(&error) {
+        while let Err(error) = self.create_or_update().await {
+            if !is_transient(&error) {
                 return Err(Box::new(error));
             }
             if retry.should_log() {
@@ -210,7 +210,7 @@ impl Registration {
         (self.facts.address, self.facts.server.port())
     }
 
-    async fn introduce(&mut self) -> Result<(), kube::Error> {
+    async fn create_or_update(&mut self) -> Result<(), kube::Error> {
         let Self { facts, client, .. } = &*self;
         let api: Api<Node> = Api::all(client.clone());
         let known = match api.get_opt(&facts.name).await? {
@@ -258,17 +258,17 @@ impl Registration {
                 return tracing::error!(error = chain(&*error), "cannot register the node");
             }
             tracing::error!(error = chain(&*error), "the API rejected the node's registration; retrying");
-            shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await;
+            shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await;
         }
         let (client, name, uid) = (self.client.clone(), self.facts.name.clone(), self.uid.clone());
-        let (told, connection) = watch::channel(None);
+        let (number_sender, connection) = watch::channel(None);
         let not_ready = Notify::new();
         // Separate loops: a slow status write or Docker daemon delays neither the Lease nor the watch.
         let all = futures::future::join4(
-            connection::keep(client.clone(), name.clone(), told, shutdown.clone()),
-            keep_lease(&client, &name, &uid, connection),
+            connection::maintain(client.clone(), name.clone(), number_sender, shutdown.clone()),
+            maintain_lease(&client, &name, &uid, connection),
             watch_readiness(&client, &name, self.endpoint(), &not_ready),
-            self.keep_status(&not_ready),
+            self.maintain_status(&not_ready),
         );
         shutdown.run_until_cancelled(Box::pin(all)).await;
         if isopod_node_net::handover::is_leaving() {
@@ -284,7 +284,7 @@ impl Registration {
         }
     }
 
-    async fn keep_status(mut self, not_ready: &Notify) {
+    async fn maintain_status(mut self, not_ready: &Notify) {
         let mut reported_at = Instant::now();
         let mut health = self.health.changes();
         loop {
@@ -293,7 +293,7 @@ impl Registration {
                 // A node that is shutting down has marked itself not ready.
                 () = not_ready.notified() => !self.health.now().leaving,
                 Ok(()) = health.changed() => true,
-                () = tokio::time::sleep(LOOK) => reported_at.elapsed() >= REPORT,
+                () = tokio::time::sleep(POLL_INTERVAL) => reported_at.elapsed() >= REPORT,
             };
             if !is_due && !self.changed().await {
                 continue;
@@ -310,11 +310,11 @@ impl Registration {
     }
 
     async fn changed(&mut self) -> bool {
-        self.look_at_docker().await;
+        self.poll_docker().await;
         object::status(&self.facts, &self.images.all()) != self.reported
     }
 
-    async fn look_at_docker(&mut self) {
+    async fn poll_docker(&mut self) {
         let Some(docker) = &self.docker else { return };
         let (answers, images) = tokio::join!(docker.answers(), docker.images());
         self.facts.has_docker = answers;
@@ -327,7 +327,7 @@ impl Registration {
     async fn report_again(&mut self) -> Result<(), kube::Error> {
         let api: Api<Node> = Api::all(self.client.clone());
         let known = api.get(&self.facts.name).await?;
-        if object::leads_elsewhere(&known, self.endpoint()) {
+        if object::has_other_endpoint(&known, self.endpoint()) {
             let message = "Another process or client changed this Node's address; the node has restored it.";
             tracing::error!(found = ?object::address(&known), "restoring this Node's address, which something else changed");
             patch(&self.client, &self.facts.name, "", "application/merge-patch+json", &self.metadata())
@@ -335,7 +335,7 @@ impl Registration {
             self.report(&known).await?;
             self.events.node(&self.facts.name, Kind::Warning, "AddressRestored", message.to_owned());
             // Two live processes would otherwise overwrite each other without pause.
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             return Ok(());
         }
         // Every node watches every Node, so a write that only renews the heartbeat would cost the square of their number.
@@ -387,7 +387,7 @@ fn report_missing_taints(node: &Node, wanted: &[Taint]) {
 }
 
 /// Whether the error may be transient, as opposed to a rejection by the API.
-fn may_pass(error: &kube::Error) -> bool {
+fn is_transient(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) => status.code >= 500 || status.code == 429,
         _ => true,
@@ -395,7 +395,7 @@ fn may_pass(error: &kube::Error) -> bool {
 }
 
 /// Renews the Lease periodically, and at once for a new connection.
-async fn keep_lease(
+async fn maintain_lease(
     client: &kube::Client,
     name: &str,
     uid: &str,
@@ -431,7 +431,7 @@ async fn watch_readiness(client: &kube::Client, name: &str, endpoint: (IpAddr, u
                 "this node's Node object was deleted, so it gets no pods; restart it to register again"
             );
         }
-        if matches!(change, Event::Apply(node) | Event::InitApply(node) if !object::is_ready(&node) || object::leads_elsewhere(&node, endpoint))
+        if matches!(change, Event::Apply(node) | Event::InitApply(node) if !object::is_ready(&node) || object::has_other_endpoint(&node, endpoint))
         {
             not_ready.notify_one();
         }

@@ -131,7 +131,7 @@ impl Request {
     }
 
     /// Awaits `work`, or returns `None` if the start is cancelled first. `work` must be cancel-safe.
-    async fn while_wanted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut stopped = self.stopped.clone();
         tokio::select! {
             biased;
@@ -230,7 +230,7 @@ impl Starter {
         let started = self.try_start(request).await;
         self.work.container_started(began.elapsed(), started.is_ok());
         if let Err(refused) = &started {
-            self.tell_refused(request, refused);
+            self.report_start_error(request, refused);
         }
         started
     }
@@ -242,15 +242,16 @@ impl Starter {
         }
         // Pulls may take minutes and can be cancelled, since nothing of the container exists yet.
         let given_up = || StartError { reason: WaitingReason::ContainerCreating, message: String::new() };
-        let pulled = Box::pin(request.while_wanted(self.volumes.pull(&request.pod, &request.declared))).await;
+        let pulled =
+            Box::pin(request.unless_stopped(self.volumes.pull(&request.pod, &request.declared))).await;
         pulled.ok_or_else(given_up)?.map_err(|error| self.not_mounted(request, &error))?;
-        let source = Box::pin(request.while_wanted(self.source(request))).await.ok_or_else(given_up)??;
+        let source = Box::pin(request.unless_stopped(self.source(request))).await.ok_or_else(given_up)??;
         self.work.pulled(request.uid(), request.slot);
         match source {
             Source::Wasm(ready) => {
                 self.images.hold(request.uid(), &ready.image);
-                self.tell_pulled(request, &ready);
-                let artifacts = Box::pin(request.while_wanted(self.artifacts(request, &ready.image))).await;
+                self.report_pulled(request, &ready);
+                let artifacts = Box::pin(request.unless_stopped(self.artifacts(request, &ready.image))).await;
                 let artifacts = artifacts.ok_or_else(given_up)??;
                 let turn = self.turns.acquire().await.expect("the semaphore is never closed");
                 Box::pin(self.start_wasm(request, &ready.image, artifacts, turn)).await
@@ -264,9 +265,9 @@ impl Starter {
         self.turns.available_permits() == 0
     }
 
-    fn tell_pulled(&self, request: &Request, ready: &Ready) {
+    fn report_pulled(&self, request: &Request, ready: &Ready) {
         let name = request.declared.image.as_deref().unwrap_or_default();
-        let told = match ready.pulled_in {
+        let pulled_message = match ready.pulled_in {
             None => format!("Container image \"{name}\" already present on machine"),
             Some(time) => {
                 let time = format!("{}ms", time.as_millis());
@@ -276,7 +277,7 @@ impl Starter {
                 )
             }
         };
-        self.tell(request, Kind::Normal, "Pulled", told);
+        self.emit_event(request, Kind::Normal, "Pulled", pulled_message);
     }
 
     fn not_mounted(&self, request: &Request, error: &VolumeError) -> StartError {
@@ -288,34 +289,34 @@ impl Starter {
     async fn after_start(&self, request: &Request, exec: Option<Exec>) -> Result<(), StartError> {
         let target =
             Target { local: self.local.clone(), address: request.address, from: self.host.address, exec };
-        let done = request.while_wanted(hooks::after_start(&request.declared, &target)).await;
+        let done = request.unless_stopped(hooks::after_start(&request.declared, &target)).await;
         done.unwrap_or(Ok(())).map_err(|error| {
             let message = format!("PostStartHook failed: {error}");
-            self.tell(request, Kind::Warning, "FailedPostStartHook", message.clone());
+            self.emit_event(request, Kind::Warning, "FailedPostStartHook", message.clone());
             StartError { reason: WaitingReason::PostStartHookError, message }
         })
     }
 
-    fn tell_refused(&self, request: &Request, refused: &StartError) {
+    fn report_start_error(&self, request: &Request, refused: &StartError) {
         let StartError { reason, message } = refused;
         let image = request.declared.image.as_deref().unwrap_or_default();
         let said = match reason {
             WaitingReason::ErrImagePull | WaitingReason::RegistryUnavailable => {
                 let failed = format!("Failed to pull image \"{image}\": {message}");
-                self.tell(request, Kind::Warning, "Failed", failed);
+                self.emit_event(request, Kind::Warning, "Failed", failed);
                 format!("Error: {}", reason.as_str())
             }
             WaitingReason::InvalidImageName => {
                 let failed = format!("Failed to apply default image tag \"{image}\": {message}");
-                self.tell(request, Kind::Warning, "InspectFailed", failed);
+                self.emit_event(request, Kind::Warning, "InspectFailed", failed);
                 "Error: InvalidImageName".to_owned()
             }
             WaitingReason::ImageInspectError => {
-                self.tell(request, Kind::Warning, "InspectFailed", message.clone());
+                self.emit_event(request, Kind::Warning, "InspectFailed", message.clone());
                 "Error: ImageInspectError".to_owned()
             }
             WaitingReason::ErrImageNeverPull => {
-                self.tell(request, Kind::Warning, "ErrImageNeverPull", message.clone());
+                self.emit_event(request, Kind::Warning, "ErrImageNeverPull", message.clone());
                 "Error: ErrImageNeverPull".to_owned()
             }
             // The event was emitted where the error occurred.
@@ -325,10 +326,10 @@ impl Starter {
             | WaitingReason::RunContainerError
             | WaitingReason::CannotRun => format!("Error: {message}"),
         };
-        self.tell(request, Kind::Warning, "Failed", said);
+        self.emit_event(request, Kind::Warning, "Failed", said);
     }
 
-    fn tell(&self, request: &Request, kind: Kind, reason: &'static str, message: String) {
+    fn emit_event(&self, request: &Request, kind: Kind, reason: &'static str, message: String) {
         self.events.pod(&request.pod, Some((&request.declared.name, request.role)), kind, reason, message);
     }
 }

@@ -141,13 +141,13 @@ impl Supervised {
                     biased;
                     ended = exited(&mut state) => {
                         if traps.is_behind() {
-                            self.tell_traps(&mut traps);
+                            self.report_traps(&mut traps);
                         }
                         return self.ended(ended);
                     }
                     asked = asked(&mut stop) => return Box::pin(self.stop(asked, stop, hook)).await,
                     () = finish(&mut hook), if hook.is_some() => {}
-                    () = traps.due() => if let Some(end) = self.tell_traps(&mut traps) {
+                    () = traps.due() => if let Some(end) = self.report_traps(&mut traps) {
                         Box::pin(self.report(Observation::OutOfMemory(end))).await;
                     },
                     finding = next_finding(self.prober.as_mut()) => {
@@ -188,8 +188,8 @@ impl Supervised {
     }
 
     /// Emits an event for new traps. Returns a termination if an instance ran out of memory.
-    fn tell_traps(&self, told: &mut TrapReporter) -> Option<Termination> {
-        let (more, last, out_of_memory) = told.take();
+    fn report_traps(&self, reporter: &mut TrapReporter) -> Option<Termination> {
+        let (more, last, out_of_memory) = reporter.take();
         let failed = match more {
             _ if self.registrations.is_empty() => "Ended".to_owned(),
             1 => "A request failed".to_owned(),
@@ -355,9 +355,9 @@ impl TrapReporter {
 
     /// Waits until there are new failures and the report interval has passed.
     async fn due(&mut self) {
-        let told = self.total;
+        let reported = self.total;
         let more = match &mut self.traps {
-            Some(traps) => traps.wait_for(|traps| traps.total > told).await.is_ok(),
+            Some(traps) => traps.wait_for(|traps| traps.total > reported).await.is_ok(),
             None => false,
         };
         if !more {

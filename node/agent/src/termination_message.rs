@@ -33,7 +33,7 @@ impl TerminationMessage {
 
     /// Sets the termination's message from the message file or, if enabled, the log's tail. Otherwise the runtime's
     /// message remains.
-    pub(crate) async fn tell(self: Box<Self>, logs: &Logs, mut end: Termination) -> Termination {
+    pub(crate) async fn apply(self: Box<Self>, logs: &Logs, mut end: Termination) -> Termination {
         let Self { file, log, read_by_runtime } = *self;
         let left = match file {
             Some(file) => tokio::task::spawn_blocking(move || file.read()).await.ok().flatten(),
@@ -77,7 +77,7 @@ mod tests {
             let end = Termination::cannot_run(message.into(), jiff::Timestamp::UNIX_EPOCH);
             let log = Some((pod.clone(), "c".to_owned()));
             let source = Box::new(TerminationMessage { file: None, log, read_by_runtime });
-            assert_eq!(source.tell(&logs, end).await.message, want, "{read_by_runtime} {message}");
+            assert_eq!(source.apply(&logs, end).await.message, want, "{read_by_runtime} {message}");
         }
     }
 }

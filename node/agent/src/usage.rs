@@ -39,7 +39,7 @@ pub(crate) struct PodUsage {
     pub(crate) seen_at: Timestamp,
     pub(crate) containers: Vec<ContainerUsage>,
     /// The pod's cumulative network traffic.
-    pub(crate) carried: TrafficTotals,
+    pub(crate) traffic: TrafficTotals,
 }
 
 /// A running container and its usage.
@@ -139,7 +139,7 @@ impl Usage {
                 pod: known.pod,
                 seen_at: known.seen_at,
                 containers: containers.collect(),
-                carried: known.carried,
+                traffic: known.carried,
             }
         });
         Snapshot {

@@ -19,7 +19,7 @@ use super::{Agent, Outcome};
 use crate::health;
 
 /// Timeout for reading the Node.
-const PATIENCE: Duration = Duration::from_secs(5);
+const NODE_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Same wording as the kubelet.
 const OTHER_OS: &str = "Failed to admit pod as the OS field doesn't match node OS";
 const NOT_SELECTED: &str = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
@@ -56,9 +56,9 @@ impl Admission {
         let mut conditions = entry.written.conditions.iter().flatten();
         let was_bound = conditions.any(|own| own.type_ == "PodScheduled" && own.status == "True");
         if was_bound || entry.written.start_time.is_some() {
-            entry.standing = self.take(Request::of(&entry.state.pod).stated);
+            entry.admission_state = self.take(Request::of(&entry.state.pod).stated);
         } else {
-            entry.standing = AdmissionState::Waits;
+            entry.admission_state = AdmissionState::Waits;
             self.waiting.push(uid.clone());
         }
     }
@@ -73,7 +73,8 @@ impl Admission {
     /// stopped.
     pub(super) fn release_if_over(&mut self, entry: &mut Entry) {
         if is_over(entry)
-            && let AdmissionState::Takes(share) = std::mem::replace(&mut entry.standing, AdmissionState::Out)
+            && let AdmissionState::Takes(share) =
+                std::mem::replace(&mut entry.admission_state, AdmissionState::Out)
         {
             self.pods -= 1;
             self.used.subtract(&share);
@@ -84,11 +85,11 @@ impl Admission {
     /// for the `PodResizePending` condition.
     pub(super) fn resize(
         &mut self,
-        standing: &mut AdmissionState,
+        admission_state: &mut AdmissionState,
         new: Resources,
         capacity: &BTreeMap<String, i64>,
     ) -> Option<(&'static str, String)> {
-        let AdmissionState::Takes(old) = standing else { return None };
+        let AdmissionState::Takes(old) = admission_state else { return None };
         for (name, new, old, used) in [
             ("cpu", new.cpu_milli, old.cpu_milli, self.used.cpu_milli),
             ("memory", new.memory_bytes, old.memory_bytes, self.used.memory_bytes),
@@ -113,7 +114,7 @@ impl Admission {
     }
 
     /// Returns the reason to reject the pod, if any.
-    fn objection(&self, spec: &PodSpec, asked: &Resources, node: &Node) -> Option<(Cause, String)> {
+    fn rejection(&self, spec: &PodSpec, asked: &Resources, node: &Node) -> Option<(Cause, String)> {
         let tolerations = spec.tolerations.as_deref().unwrap_or_default();
         let mut all = node.spec.iter().flat_map(|own| own.taints.iter().flatten());
         if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
@@ -171,7 +172,8 @@ impl Agent {
         pods.sort_by_cached_key(|uid| self.pods.get_mut(uid)?.state.pod.metadata.creation_timestamp.clone());
         let (api, name) = (Api::<Node>::all(self.client.clone()), self.node_name.clone());
         self.tasks.spawn(async move {
-            let node = tokio::time::timeout(PATIENCE, api.get(&name)).await.ok().and_then(Result::ok);
+            let node =
+                tokio::time::timeout(NODE_READ_TIMEOUT, api.get(&name)).await.ok().and_then(Result::ok);
             if node.is_none() {
                 tracing::warn!("failed to read the Node; admitting pending pods without checks");
             }
@@ -183,20 +185,21 @@ impl Agent {
     pub(super) fn admit(&mut self, pods: &[Uid], node: Option<&Node>) {
         self.admission.is_reading = false;
         for uid in pods {
-            let Some(entry) = self.pods.get_mut(uid).filter(|entry| entry.standing == AdmissionState::Waits)
+            let Some(entry) =
+                self.pods.get_mut(uid).filter(|entry| entry.admission_state == AdmissionState::Waits)
             else {
                 continue;
             };
             let asked = Request::of(&entry.state.pod).stated;
-            match node.and_then(|node| self.admission.objection(spec(&entry.state.pod), &asked, node)) {
+            match node.and_then(|node| self.admission.rejection(spec(&entry.state.pod), &asked, node)) {
                 Some((cause, why)) => {
-                    entry.standing = AdmissionState::Out;
+                    entry.admission_state = AdmissionState::Out;
                     self.fail(
                         uid,
                         Failure { cause, message: format!("Pod was rejected: {why}"), grace: None },
                     );
                 }
-                None => entry.standing = self.admission.take(asked),
+                None => entry.admission_state = self.admission.take(asked),
             }
             self.mark(uid);
         }

@@ -53,7 +53,7 @@ pub(super) async fn patch_status(
         .header(header::ACCEPT, "application/json")
         .body(patch)
         .map_err(|error| WriteError::Failed(kube::Error::HttpError(error)))?;
-    let written: Written = client.request(request).await.map_err(told)?;
+    let written: Written = client.request(request).await.map_err(write_error)?;
     Ok(written.metadata.resource_version)
 }
 
@@ -65,10 +65,10 @@ pub(super) async fn remove(client: &kube::Client, pod: &PodName) -> Result<(), W
         .header(header::CONTENT_TYPE, "application/json")
         .body(options.to_string().into_bytes())
         .map_err(|error| WriteError::Failed(kube::Error::HttpError(error)))?;
-    client.request_text(request).await.map(|_| ()).map_err(told)
+    client.request_text(request).await.map(|_| ()).map_err(write_error)
 }
 
-fn told(error: kube::Error) -> WriteError {
+fn write_error(error: kube::Error) -> WriteError {
     match &error {
         kube::Error::Api(status) if status.code == 404 => WriteError::Gone,
         // The only precondition is the uid.

@@ -21,7 +21,7 @@ const ADDRESS_RETRY: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Agent {
     /// Reconciles one pod: computes its plan and starts the actions.
-    pub(super) fn settle_pod(&mut self, uid: &Uid, now: Timestamp) {
+    pub(super) fn reconcile_pod(&mut self, uid: &Uid, now: Timestamp) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         entry.marked = false;
         if entry.wake_at.is_some_and(|at| at <= now) {
@@ -31,7 +31,7 @@ impl Agent {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         entry.state.finished |= entry.has_final_phase() && !entry.state.is_busy();
         self.admission.release_if_over(entry);
-        if entry.standing == AdmissionState::Waits {
+        if entry.admission_state == AdmissionState::Waits {
             return;
         }
         entry.state.restart_all_if_due(now);
@@ -60,7 +60,7 @@ impl Agent {
                 Action::Forget => return self.forget(uid),
             }
         }
-        self.tell_waits(uid, now);
+        self.report_back_offs(uid, now);
         self.write_status(uid, now);
         self.clean(uid);
         if remove && self.listed_by_api {
@@ -205,17 +205,18 @@ impl Agent {
     }
 
     /// Emits one event at the start of each back-off.
-    fn tell_waits(&mut self, uid: &Uid, now: Timestamp) {
+    fn report_back_offs(&mut self, uid: &Uid, now: Timestamp) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         if entry.state.is_ending() {
             return;
         }
         for index in 0..entry.state.containers.len() {
             let container = &entry.state.containers[index];
-            let Some((number, reason, message)) = wait_of(&entry.state, Slot(index), container, now) else {
+            let Some((number, reason, message)) = back_off_event(&entry.state, Slot(index), container, now)
+            else {
                 continue;
             };
-            if entry.told[index].replace(number) != Some(number) {
+            if entry.reported_back_offs[index].replace(number) != Some(number) {
                 let about = Some((container.name.as_str(), container.role));
                 self.starter.events.pod(&entry.state.pod, about, Kind::Warning, reason, message);
             }
@@ -239,7 +240,7 @@ impl Agent {
             }
         }
         let Some(failures) = may_write(entry) else { return };
-        if let Some(soon) = entry.moves_now(now, self.starter.is_busy()) {
+        if let Some(soon) = entry.status_delayed_until(now, self.starter.is_busy()) {
             return self.wake(uid, soon);
         }
         let wakes =
@@ -314,7 +315,7 @@ fn may_write(entry: &Entry) -> Option<u32> {
 }
 
 /// The event for a container in back-off: a number that identifies the back-off, the reason and the message.
-fn wait_of(
+fn back_off_event(
     pod: &PodState,
     slot: Slot,
     container: &ContainerState,

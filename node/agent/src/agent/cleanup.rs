@@ -51,9 +51,9 @@ impl Entry {
     /// Whether the pod's volumes can be removed. An eviction does not wait for the API, unless the run markers in the
     /// volumes are the only record that a container with `restartPolicy: Never` has run.
     fn is_done_with(&self) -> bool {
-        let is_told = self.state.restart_policy() != RestartPolicy::Never
+        let is_recorded = self.state.restart_policy() != RestartPolicy::Never
             || self.written.phase.as_deref() == Some("Running");
-        !self.state.is_busy() && (self.has_final_phase() || (self.is_evicted() && is_told))
+        !self.state.is_busy() && (self.has_final_phase() || (self.is_evicted() && is_recorded))
     }
 }
 
@@ -99,7 +99,7 @@ impl Agent {
         self.starter.work.forget(&entry.state.pod);
         self.starter.sources.forget(uid);
         let (starter, pod) = (self.starter.clone(), pod_ref(&entry.state.pod));
-        let (turns, removal) = (self.cleanings.clone(), Removal::Gone(uid.clone()));
+        let (turns, removal) = (self.cleanups.clone(), Removal::Gone(uid.clone()));
         let freed = entry.freed.take();
         self.clear(async move {
             let _turn = turns.acquire().await.expect("the semaphore is never closed");
@@ -123,21 +123,21 @@ impl Agent {
 
     /// Runs a cleanup task; `work` returns the Docker removal if that failed.
     fn clear(&mut self, work: impl Future<Output = Option<Removal>> + Send + 'static) {
-        self.tidying += 1;
+        self.pending_cleanups += 1;
         self.tasks.spawn(async move { Outcome::Cleared(work.await) });
     }
 
     /// Retries the failed removal `left`. Retries do not count as pending cleanup, so shutdown does not wait for
     /// Docker.
     pub(super) fn cleared(&mut self, left: Option<Removal>) {
-        self.tidying -= 1;
+        self.pending_cleanups -= 1;
         let Some(removal) = left else { return };
         let starter = self.starter.clone();
         self.tasks.spawn(async move {
             loop {
                 tokio::time::sleep(RETRY).await;
                 match removal.run(&starter).await {
-                    Ok(()) => return Outcome::CaughtUp,
+                    Ok(()) => return Outcome::RemovalRetried,
                     Err(error) => tracing::debug!(%error, "failed to remove containers of pod; retrying"),
                 }
             }

@@ -37,7 +37,7 @@ impl Clock {
 
 impl Agent {
     /// After a clock step, resets all timers and back-offs and queues every pod.
-    pub(super) fn heed_clock(&mut self, now: Timestamp) {
+    pub(super) fn check_clock(&mut self, now: Timestamp) {
         if !self.clock.was_set(now, Instant::now()) {
             return;
         }

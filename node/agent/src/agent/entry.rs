@@ -26,9 +26,9 @@ pub(super) type Uid = Arc<str>;
 
 /// How long a status write waits for a container that is starting or stopping, so that a fast transition takes one
 /// write.
-pub(super) const INSTANT: Duration = Duration::from_millis(100);
+pub(super) const STATUS_DELAY: Duration = Duration::from_millis(100);
 /// The same wait for starts while many pods start at once, to reduce the load on the API.
-const RUSH: Duration = Duration::from_secs(10);
+const BUSY_STATUS_DELAY: Duration = Duration::from_secs(10);
 /// The first retry delay after a failed write; it doubles up to `LAST_RETRY`.
 const FIRST_RETRY: Duration = Duration::from_millis(250);
 const LAST_RETRY: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ pub(super) struct Entry {
     pub(super) host_ports: BTreeSet<HostPort>,
     /// Copied from the spec, which may be packed.
     pub(super) priority: i32,
-    pub(super) standing: AdmissionState,
+    pub(super) admission_state: AdmissionState,
     /// The last known status in the API.
     pub(super) written: PodStatus,
     /// The resource version of `written`. Statuses from older watch events are ignored.
@@ -59,7 +59,7 @@ pub(super) struct Entry {
     /// The waiting messages of containers that are being started.
     pub(super) progress: BTreeMap<Slot, String>,
     /// By slot: the last back-off for which an event was emitted.
-    pub(super) told: Vec<Option<u32>>,
+    pub(super) reported_back_offs: Vec<Option<u32>>,
     /// The number of sandboxes that preceded the one in which the init containers run.
     pub(super) renewals: u32,
     /// The pod has terminated and its volumes are removed.
@@ -70,9 +70,9 @@ pub(super) struct Entry {
     pub(super) marked: bool,
     pub(super) wake_at: Option<Timestamp>,
     /// When the pod was last reconciled.
-    pub(super) settled_at: Timestamp,
+    pub(super) reconciled_at: Timestamp,
     /// The pod and its written status, while they are packed.
-    pub(super) at_rest: Option<PackedEntry>,
+    pub(super) packed: Option<PackedEntry>,
 }
 
 /// Whether a status is being written.
@@ -130,7 +130,7 @@ impl Entry {
         let mut entry = Self {
             host_ports: host_ports::of(spec(&state.pod)),
             priority: spec(&state.pod).priority.unwrap_or(0),
-            standing: AdmissionState::Out,
+            admission_state: AdmissionState::Out,
             state,
             written,
             version,
@@ -141,14 +141,14 @@ impl Entry {
             resizers: vec![None; slots],
             resize: None,
             progress: BTreeMap::new(),
-            told: vec![None; slots],
+            reported_back_offs: vec![None; slots],
             renewals: 0,
             cleaned: false,
             freed: None,
             marked: false,
             wake_at: None,
-            settled_at: now,
-            at_rest: None,
+            reconciled_at: now,
+            packed: None,
             name,
         };
         entry.resume_resize();
@@ -175,7 +175,7 @@ impl Entry {
         self.stops.resize(slots, None);
         self.watched.resize(slots, None);
         self.resizers.resize(slots, None);
-        self.told.resize(slots, None);
+        self.reported_back_offs.resize(slots, None);
         let changed: Vec<_> = self
             .state
             .slots()
@@ -230,11 +230,11 @@ impl Entry {
     }
 
     /// The time until which to delay a status write because a container is starting or stopping, if any.
-    pub(super) fn moves_now(&self, now: Timestamp, is_busy: bool) -> Option<Timestamp> {
-        let starting = if is_busy { RUSH } else { INSTANT };
+    pub(super) fn status_delayed_until(&self, now: Timestamp, is_busy: bool) -> Option<Timestamp> {
+        let starting = if is_busy { BUSY_STATUS_DELAY } else { STATUS_DELAY };
         let until = self.state.containers.iter().filter_map(|container| match container.phase {
             Phase::Starting { since } => since.saturating_add(starting).ok(),
-            Phase::Stopping { since, .. } => since.saturating_add(INSTANT).ok(),
+            Phase::Stopping { since, .. } => since.saturating_add(STATUS_DELAY).ok(),
             _ => None,
         });
         until.max().filter(|until| now < *until)
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_or_an_end_has_a_moment_before_it_is_told() {
+    fn the_status_write_waits_briefly_for_a_start_or_stop() {
         let (metadata, spec) = (
             json!({"name": "p", "namespace": "ns", "uid": "u"}),
             json!({"containers": [{"name": "a"}, {"name": "b"}]}),
@@ -301,18 +301,18 @@ mod tests {
         let pod = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod");
         let since = Timestamp::UNIX_EPOCH;
         let (_, mut entry) = Entry::new(pod, since).expect("a whole pod");
-        assert_eq!(entry.moves_now(since, false), None);
+        assert_eq!(entry.status_delayed_until(since, false), None);
         let running = Running { id: "id".into(), started_at: since };
         let stopping = Phase::Stopping { running, since, deadline: since + Duration::from_secs(30) };
         for (phase, is_busy, most) in [
-            (Phase::Starting { since }, false, INSTANT),
-            (Phase::Starting { since }, true, RUSH),
-            (stopping, true, INSTANT),
+            (Phase::Starting { since }, false, STATUS_DELAY),
+            (Phase::Starting { since }, true, BUSY_STATUS_DELAY),
+            (stopping, true, STATUS_DELAY),
         ] {
             entry.state.containers[1].phase = phase;
             let until = since + most;
-            assert_eq!(entry.moves_now(since, is_busy), Some(until));
-            assert_eq!(entry.moves_now(until, is_busy), None);
+            assert_eq!(entry.status_delayed_until(since, is_busy), Some(until));
+            assert_eq!(entry.status_delayed_until(until, is_busy), None);
         }
     }
 }

@@ -185,7 +185,9 @@ impl Agent {
         let known: HashSet<String> = self.pods.uids().map(|uid| uid.to_string()).collect();
         // List outside the task: by the time it runs, pods that are not in `known` may have started.
         let leftovers = Orphans::list(&known, starter.docker.as_ref(), &starter.logs, &starter.volumes);
-        self.tidy(async move { leftovers.remove(starter.docker.as_ref(), starter.volumes.clone()).await });
+        self.spawn_cleanup(async move {
+            leftovers.remove(starter.docker.as_ref(), starter.volumes.clone()).await
+        });
     }
 
     fn gone(&mut self, uid: &Uid) {
@@ -198,15 +200,15 @@ impl Agent {
     /// Handles the result of a finished task.
     pub(super) fn finished(&mut self, outcome: Result<Outcome, JoinError>) {
         let uid = match outcome {
-            Ok(Outcome::Tidied) => {
-                self.tidying -= 1;
+            Ok(Outcome::CleanedUp) => {
+                self.pending_cleanups -= 1;
                 return;
             }
             Ok(Outcome::Cleared(left)) => return self.cleared(left),
-            Ok(Outcome::CaughtUp) => return,
+            Ok(Outcome::RemovalRetried) => return,
             Ok(Outcome::NodeRead(pods, node)) => return self.admit(&pods, node.as_deref()),
-            Ok(Outcome::Outgrown(pods)) => {
-                self.mind_volumes();
+            Ok(Outcome::VolumeLimitsExceeded(pods)) => {
+                self.watch_volume_limits();
                 for LimitExceeded { uid, message } in pods {
                     self.evict(&Uid::from(uid), LimitExceeded::SIGNAL, message, None);
                 }
@@ -269,8 +271,8 @@ impl Agent {
         let results = |purpose| work.probes.of(&pod, &declared.name, purpose);
         let mut prober = Prober::new(&declared, target.clone(), results);
         let before_stop = hooks::has_before_stop(&declared).then(|| Box::new(declared.clone().into_owned()));
-        let told = ContainerInfo::of(&declared, container.id());
-        let last_words =
+        let info = ContainerInfo::of(&declared, container.id());
+        let message_source =
             TerminationMessage::new(&self.starter.volumes, &entry.state.pod, &declared, &container);
         let about = Some((declared.name.as_str(), entry.state.container(slot).role));
         let about = Box::new(Events::about(&entry.state.pod, about));
@@ -286,7 +288,7 @@ impl Agent {
         let (stop, stopped) = watch::channel(DesiredState::Run);
         entry.stops[slot.0] = Some(stop);
         entry.resizers[slot.0] = Some(container.resizer());
-        entry.watched[slot.0] = Some(Arc::new(TrackedContainer::new(told, container.stats(), started_at)));
+        entry.watched[slot.0] = Some(Arc::new(TrackedContainer::new(info, container.stats(), started_at)));
         let name = &entry.state.container(slot).name;
         let console = Console { attach: container.attach(), exec: container.exec() };
         let open = self.starter.consoles.open(&pod, name, console);
@@ -309,7 +311,7 @@ impl Agent {
         self.tasks.spawn(async move {
             let end = running.await;
             drop(open);
-            Outcome::Ended(uid, slot, Box::pin(last_words.tell(&starter.logs, end)).await)
+            Outcome::Ended(uid, slot, Box::pin(message_source.apply(&starter.logs, end)).await)
         });
     }
 

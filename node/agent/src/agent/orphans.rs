@@ -29,8 +29,8 @@ impl Orphans {
     ) -> Self {
         Self {
             in_docker: docker.map(|docker| docker.unknown_pods(known)).unwrap_or_default(),
-            logs: logs.unknown_folders().inspect_err(files_are_left).unwrap_or_default(),
-            volumes: volumes.unknown_pods(known).inspect_err(files_are_left).unwrap_or_default(),
+            logs: logs.unknown_folders().inspect_err(warn_files_remain).unwrap_or_default(),
+            volumes: volumes.unknown_pods(known).inspect_err(warn_files_remain).unwrap_or_default(),
         }
     }
 
@@ -45,16 +45,16 @@ impl Orphans {
             }
         }
         let remove = move || {
-            self.logs.iter().try_for_each(|folder| dirs::remove(folder))?;
+            self.logs.iter().try_for_each(|directory| dirs::remove(directory))?;
             self.volumes.iter().try_for_each(|uid| volumes.remove_pod(uid))
         };
         if let Err(error) = tokio::task::spawn_blocking(remove).await.map_err(io::Error::other).flatten() {
-            files_are_left(&error);
+            warn_files_remain(&error);
         }
     }
 }
 
-fn files_are_left(error: &io::Error) {
+fn warn_files_remain(error: &io::Error) {
     tracing::warn!(%error, "failed to remove orphaned pod files");
 }
 
@@ -71,24 +71,25 @@ mod tests {
     use super::*;
 
     /// Volumes with an API client that is never used.
-    fn volumes_in(folder: &Path) -> Volumes {
+    fn volumes_in(directory: &Path) -> Volumes {
         rustls::crypto::ring::default_provider().install_default().ok();
         let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         let client = kube::Client::try_from(config).unwrap();
-        let images = Images::open(isopod_images::Config::new(folder.join("images")), client.clone()).unwrap();
-        let claims = Claims::new(client.clone(), "n", &folder.join("claims"));
+        let images =
+            Images::open(isopod_images::Config::new(directory.join("images")), client.clone()).unwrap();
+        let claims = Claims::new(client.clone(), "n", &directory.join("claims"));
         let address = "127.0.0.1".parse().unwrap();
         let host = Host { node_name: "n".into(), address, allocatable: Default::default() };
-        Volumes::new(folder.join("volumes"), Sources::new(client), claims, images, host)
+        Volumes::new(directory.join("volumes"), Sources::new(client), claims, images, host)
     }
 
     #[tokio::test]
     async fn a_pod_that_comes_while_leftovers_are_removed_keeps_its_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let (logs, volumes) = (Logs::new(folder.path().join("logs")), volumes_in(folder.path()));
+        let directory = tempfile::tempdir().unwrap();
+        let (logs, volumes) = (Logs::new(directory.path().join("logs")), volumes_in(directory.path()));
         let pod = |uid: &str| PodRef { namespace: "ns".into(), name: uid.into(), uid: uid.into() };
         let files = |uid: &str| [logs.pod_folder(&pod(uid)), volumes.folder(uid)];
-        let make = |uid: &str| files(uid).map(|folder| std::fs::create_dir_all(folder).unwrap());
+        let make = |uid: &str| files(uid).map(|path| std::fs::create_dir_all(path).unwrap());
         make("gone");
         make("known");
         logs.add_pod(pod("known"));
@@ -96,7 +97,7 @@ mod tests {
         make("new");
         leftovers.remove(None, volumes.clone()).await;
         for (uid, is_kept) in [("gone", false), ("known", true), ("new", true)] {
-            assert_eq!(files(uid).map(|folder| folder.exists()), [is_kept; 2], "{uid}");
+            assert_eq!(files(uid).map(|path| path.exists()), [is_kept; 2], "{uid}");
         }
     }
 }

@@ -11,10 +11,10 @@ use super::entry::{Entry, Uid};
 
 /// A pod reconciled within this time is likely to be reconciled again soon, so it stays unpacked. Kept short: in a mass
 /// start, all pods that start within this time are unpacked at once, and not all of that memory is returned afterwards.
-pub(super) const CALM: std::time::Duration = std::time::Duration::from_secs(1);
+pub(super) const PACK_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Placeholder for a packed pod.
-static NOTHING: LazyLock<Arc<Pod>> = LazyLock::new(Arc::default);
+static PLACEHOLDER: LazyLock<Arc<Pod>> = LazyLock::new(Arc::default);
 
 /// All pods by UID.
 #[derive(Default)]
@@ -69,21 +69,21 @@ impl Pods {
 impl Entry {
     /// Packs the pod if it has been idle; otherwise returns when to check again.
     pub(super) fn rest(&mut self, now: Timestamp) -> Option<Timestamp> {
-        let calm_at = self.settled_at.saturating_add(CALM).unwrap_or(Timestamp::MAX);
-        self.settled_at = now;
-        if now < calm_at {
-            return now.saturating_add(CALM).ok();
+        let pack_at = self.reconciled_at.saturating_add(PACK_DELAY).unwrap_or(Timestamp::MAX);
+        self.reconciled_at = now;
+        if now < pack_at {
+            return now.saturating_add(PACK_DELAY).ok();
         }
-        if self.at_rest.is_none() {
-            let pod = std::mem::replace(&mut self.state.pod, NOTHING.clone());
+        if self.packed.is_none() {
+            let pod = std::mem::replace(&mut self.state.pod, PLACEHOLDER.clone());
             let written = std::mem::take(&mut self.written);
-            self.at_rest = Some(PackedEntry { pod: Packed::new(&pod), written: Packed::new(&written) });
+            self.packed = Some(PackedEntry { pod: Packed::new(&pod), written: Packed::new(&written) });
         }
         None
     }
 
     fn unpack(&mut self) {
-        if let Some(PackedEntry { pod, written }) = self.at_rest.take() {
+        if let Some(PackedEntry { pod, written }) = self.packed.take() {
             self.state.pod = Arc::new(pod.open());
             self.written = written.open();
         }

@@ -14,8 +14,8 @@ use crate::handle::{AgentRequest, PodSummary};
 const EVICTION_GRACE: Duration = Duration::from_secs(1);
 
 impl Agent {
-    pub(super) fn answer(&mut self, question: AgentRequest) {
-        let answer = match question {
+    pub(super) fn answer(&mut self, request: AgentRequest) {
+        let answer = match request {
             AgentRequest::Pods(answer) => answer,
             AgentRequest::Evict { uid, signal, message, freed } => {
                 let uid = Uid::from(uid);
@@ -43,7 +43,7 @@ impl Agent {
                 .filter(|own| matches!(own.phase, Phase::Terminated(_)))
                 .count(),
             priority: entry.priority,
-            requested: match &entry.standing {
+            requested: match &entry.admission_state {
                 AdmissionState::Takes(requested) => Some(requested.clone()),
                 AdmissionState::Waits | AdmissionState::Out => None,
             },

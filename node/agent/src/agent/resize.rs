@@ -170,7 +170,7 @@ impl Agent {
         if let Some(desired) = resize.desired.clone() {
             let capacity = &self.starter.host.allocatable;
             resize.obstacle =
-                self.admission.resize(&mut entry.standing, Request::of(&desired).stated, capacity);
+                self.admission.resize(&mut entry.admission_state, Request::of(&desired).stated, capacity);
             if resize.obstacle.is_none() {
                 resize.desired = None;
                 entry.allocate(desired);

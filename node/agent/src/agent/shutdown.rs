@@ -15,7 +15,7 @@ use crate::plan::{SIDECAR_GRACE_MIN, is_still_needed};
 use crate::supervise::{DesiredState, Drain, Stop};
 
 /// Extra time to write the status of a pod that used its whole grace period.
-const TELL: Duration = Duration::from_secs(2);
+const STATUS_WRITE_TIME: Duration = Duration::from_secs(2);
 
 /// How pods are handled at node shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub enum ShutdownMode {
 }
 
 /// How long shutdown waits for cleanup. The node's next run removes the rest.
-const TIDY: Duration = Duration::from_secs(10);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether sidecars still wait for the other containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Shutdown {
     fn next(&mut self) -> Option<Stage> {
         self.current = self.rounds.pop();
         // Sidecars get their minimum grace period even if the other containers used the whole period.
-        let time = |round: Stage| round.period + SIDECAR_GRACE_MIN + TELL;
+        let time = |round: Stage| round.period + SIDECAR_GRACE_MIN + STATUS_WRITE_TIME;
         self.until = Instant::now() + self.current.map_or(Duration::ZERO, time);
         self.current
     }
@@ -88,8 +88,8 @@ impl Shutdown {
 
 impl Agent {
     /// Starts the graceful shutdown.
-    pub(super) fn leave(&mut self) {
-        if let ShutdownMode::EndPods { period, critical } = self.leave {
+    pub(super) fn begin_shutdown(&mut self) {
+        if let ShutdownMode::EndPods { period, critical } = self.shutdown_mode {
             self.leaving = Some(Shutdown::new(period, critical));
             let message = "Shutdown manager detected shutdown event".to_owned();
             self.starter.events.node(
@@ -102,7 +102,7 @@ impl Agent {
     }
 
     /// Starts the next stage when the current one has finished or timed out. Returns true after the last.
-    pub(super) fn has_left(&mut self) -> bool {
+    pub(super) fn advance_shutdown(&mut self) -> bool {
         loop {
             let Some(leaving) = &mut self.leaving else { return false };
             let in_time = Instant::now() < leaving.until;
@@ -124,14 +124,14 @@ impl Agent {
                 let message = "Pod was terminated in response to imminent node shutdown.".to_owned();
                 self.fail(&uid, Failure { cause: Cause::Terminated, message, grace: Some(round.period) });
             }
-            self.settle();
+            self.reconcile();
         }
     }
 
     /// Waits for the cleanup of terminated pods, unless `shutdown` is cancelled.
-    pub(super) async fn tidied(&mut self, shutdown: &CancellationToken) {
-        let deadline = Instant::now() + TIDY;
-        while self.tidying > 0 {
+    pub(super) async fn wait_for_cleanup(&mut self, shutdown: &CancellationToken) {
+        let deadline = Instant::now() + CLEANUP_TIMEOUT;
+        while self.pending_cleanups > 0 {
             // Cancel-safe: a task stays in its set.
             tokio::select! {
                 Some(outcome) = self.tasks.join_next() => self.finished(outcome),
@@ -143,7 +143,7 @@ impl Agent {
 
     /// Stops all containers and waits for them, without reporting it to the API.
     pub(super) async fn stop_containers(&mut self) {
-        let ShutdownMode::StopContainers { period } = self.leave else { return };
+        let ShutdownMode::StopContainers { period } = self.shutdown_mode else { return };
         let deadline = Instant::now() + period;
         // From then on sidecars are stopped too: a Docker sidecar that was never signalled would outlive the node.
         let last_call = deadline - SIDECAR_GRACE_MIN.min(period);

@@ -37,9 +37,9 @@ const HELLO: &[u8] = include_bytes!("../../../../samples/hello/hello.wasm");
 const TOOL: &[u8] = include_bytes!("../../../../tests/guests/tool/tool.wasm");
 const UNRULY: &[u8] = include_bytes!("../../../../tests/guests/unruly/unruly.wasm");
 
-struct NoWayOut;
+struct NoOutbound;
 
-impl Outbound for NoWayOut {
+impl Outbound for NoOutbound {
     fn send(
         &self,
         _: &PodIdentity,
@@ -57,7 +57,7 @@ impl Outbound for NoWayOut {
 struct Fixture {
     api: Api,
     address: SocketAddr,
-    folder: TempDir,
+    directory: TempDir,
     local: LocalPods,
     logs: Logs,
     ask: AgentHandle,
@@ -70,31 +70,31 @@ impl Fixture {
         Self::with_leave(ShutdownMode::AtOnce).await
     }
 
-    async fn with_leave(leave: ShutdownMode) -> Self {
+    async fn with_leave(mode: ShutdownMode) -> Self {
         let (api, address) = Api::start().await;
         api.push("hello", HELLO);
         api.push("tool", TOOL);
         api.push("unruly", UNRULY);
         api.push("broken", b"\0asm but nothing else");
-        let folder = tempfile::tempdir().unwrap();
-        let (local, logs) = (LocalPods::default(), Logs::new(folder.path().join("logs")));
+        let directory = tempfile::tempdir().unwrap();
+        let (local, logs) = (LocalPods::default(), Logs::new(directory.path().join("logs")));
         let stop = CancellationToken::new();
-        let ((ask, asked), path, end) = (channel(), folder.path().to_owned(), (leave, stop.clone()));
+        let ((ask, asked), path, end) = (channel(), directory.path().to_owned(), (mode, stop.clone()));
         let agent = tokio::spawn(run(address, path, local.clone(), logs.clone(), asked, end));
-        Self { api, address, folder, local, logs, ask, stop, agent }
+        Self { api, address, directory, local, logs, ask, stop, agent }
     }
 
     async fn restart(&mut self) {
         self.stop.cancel();
         (&mut self.agent).await.unwrap();
         self.local = LocalPods::default();
-        self.logs = Logs::new(self.folder.path().join("logs"));
+        self.logs = Logs::new(self.directory.path().join("logs"));
         self.stop = CancellationToken::new();
-        let (folder, end) = (self.folder.path().to_owned(), (ShutdownMode::AtOnce, self.stop.clone()));
+        let (directory, end) = (self.directory.path().to_owned(), (ShutdownMode::AtOnce, self.stop.clone()));
         let (ask, asked) = channel();
         self.ask = ask;
         self.agent =
-            tokio::spawn(run(self.address, folder, self.local.clone(), self.logs.clone(), asked, end));
+            tokio::spawn(run(self.address, directory, self.local.clone(), self.logs.clone(), asked, end));
     }
 
     async fn ask(&self, pod: &Value, port: u16) -> Option<String> {
@@ -131,16 +131,16 @@ impl Drop for Fixture {
 /// Runs an agent and the node components that it needs until `stop`.
 async fn run(
     api: SocketAddr,
-    folder: std::path::PathBuf,
+    directory: std::path::PathBuf,
     local: LocalPods,
     logs: Logs,
     asked: AgentInbox,
-    (leave, stop): (ShutdownMode, CancellationToken),
+    (mode, stop): (ShutdownMode, CancellationToken),
 ) {
     rustls::crypto::ring::default_provider().install_default().ok();
     let client = kube::Client::try_from(kube::Config::new(format!("http://{api}").parse().unwrap())).unwrap();
-    let images = Images::open(isopod_images::Config::new(folder.join("images")), client.clone()).unwrap();
-    let mut config = isopod_wasm::Config::new(folder.join("code"));
+    let images = Images::open(isopod_images::Config::new(directory.join("images")), client.clone()).unwrap();
+    let mut config = isopod_wasm::Config::new(directory.join("code"));
     config.live_instances = 20;
     let (events, writer) = Events::new(client.clone(), "node");
     let (services, watch) = Services::new(client.clone());
@@ -148,8 +148,9 @@ async fn run(
     let host = Host { node_name: "node".into(), address, allocatable: Default::default() };
     let flusher = logs.flusher();
     let sources = Sources::new(client.clone());
-    let claims = Claims::new(client.clone(), "n", &folder.join("claims"));
-    let volumes = Volumes::new(folder.join("volumes"), sources.clone(), claims, images.clone(), host.clone());
+    let claims = Claims::new(client.clone(), "n", &directory.join("claims"));
+    let volumes =
+        Volumes::new(directory.join("volumes"), sources.clone(), claims, images.clone(), host.clone());
     let refresher = volumes.refresher(client.clone(), events.clone());
     let starter = Starter::new(
         Runtime::new(config).unwrap(),
@@ -159,12 +160,12 @@ async fn run(
         volumes,
         logs,
         local,
-        Arc::new(NoWayOut),
+        Arc::new(NoOutbound),
         events,
         host,
     );
     let addresses = Addresses::new(&"127.42.251.0/28".parse().unwrap()).unwrap();
-    let agent = Agent::new("node".into(), client, Arc::new(starter), addresses, asked).with_leave(leave);
+    let agent = Agent::new("node".into(), client, Arc::new(starter), addresses, asked).with_leave(mode);
     tokio::join!(
         agent.run(stop.clone(), CancellationToken::new()),
         watch.run(stop.clone()),
@@ -300,8 +301,8 @@ async fn images_that_cannot_be_run_say_why() {
     ] {
         fixture.api.create_pod(name, pod(image));
         let pod = fixture.api.pod(name, waits_for(reason)).await;
-        let told = state(&pod)["waiting"]["message"].as_str().unwrap();
-        assert!(told.contains(message), "{name}: {told}");
+        let reported = state(&pod)["waiting"]["message"].as_str().unwrap();
+        assert!(reported.contains(message), "{name}: {reported}");
     }
     fixture.api.pod("missing", waits_for("ImagePullBackOff")).await;
     assert_eq!(fixture.api.event("BackOff").await, "Back-off pulling image \"registry.local/none:v1\"");
@@ -326,7 +327,7 @@ async fn a_missing_key_holds_a_container_back_until_it_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_component_is_told_its_host_name_unless_it_sets_one() {
+async fn a_component_gets_its_host_name_unless_it_sets_one() {
     let fixture = Fixture::new().await;
     let own = json!([{"name": "HOSTNAME", "value": "own"}]);
     for (name, env, want) in [("p", json!([]), "HOSTNAME=p"), ("q", own, "HOSTNAME=own")] {

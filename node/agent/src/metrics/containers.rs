@@ -179,10 +179,10 @@ fn storage<'a>() -> [Metric<Disk<'a>>; 4] {
 fn network() -> [Metric<PodUsage>; 2] {
     [
         counter("container_network_receive_bytes", "Bytes received by the pod", |pod| {
-            Some(pod.carried.received_bytes as f64)
+            Some(pod.traffic.received_bytes as f64)
         }),
         counter("container_network_transmit_bytes", "Bytes sent by the pod", |pod| {
-            Some(pod.carried.sent_bytes as f64)
+            Some(pod.traffic.sent_bytes as f64)
         }),
     ]
 }

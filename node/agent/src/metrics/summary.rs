@@ -50,8 +50,8 @@ fn of_pod(at: Timestamp, pod: &PodUsage) -> PodStats {
         network: Some(NetworkStats {
             time: Time(at),
             name: INTERFACE.to_owned(),
-            rx_bytes: pod.carried.received_bytes,
-            tx_bytes: pod.carried.sent_bytes,
+            rx_bytes: pod.traffic.received_bytes,
+            tx_bytes: pod.traffic.sent_bytes,
         }),
     }
 }

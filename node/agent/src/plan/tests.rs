@@ -134,7 +134,7 @@ fn a_failed_init_container_ends_a_pod_that_never_restarts() {
 }
 
 #[test]
-fn a_sidecar_runs_beside_and_ends_after_the_others() {
+fn a_sidecar_runs_alongside_and_stops_after_the_others() {
     let mut pod = with_sidecar();
     assert_eq!(actions(&pod), [Action::Start(Slot(0))]);
     pod.containers[0].phase = running();
@@ -218,7 +218,7 @@ fn deletion_stops_a_sidecar_last() {
 }
 
 #[test]
-fn a_sidecar_that_waits_for_its_turn_is_told_once_to_run_its_hook() {
+fn a_sidecar_that_waits_for_its_turn_runs_its_hook_once() {
     let sidecar =
         json!({"name": "s", "restartPolicy": "Always", "lifecycle": {"preStop": {"sleep": {"seconds": 1}}}});
     let mut pod = pod(json!({"initContainers": [sidecar], "containers": [{"name": "c"}]}));

@@ -64,9 +64,9 @@ impl Files {
     pub(super) fn taken(&self, pod: &PodReference) -> DirectoryUsage {
         let log = PodRef { namespace: pod.namespace.clone(), name: pod.name.clone(), uid: pod.uid.clone() };
         let of_docker = self.docker.as_ref().map(|docker| docker.pod_folder(&pod.uid));
-        let folders =
+        let directories =
             [self.volumes.folder(&pod.uid), self.logs.pod_folder(&log)].into_iter().chain(of_docker);
-        folders.map(|folder| DirectoryUsage::below(&folder)).sum()
+        directories.map(|path| DirectoryUsage::below(&path)).sum()
     }
 }
 

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_is_told_in_the_kubelets_words() {
+    fn the_reason_uses_the_kubelets_wording() {
         let shortage = Shortage { signal: Signal::Memory, least: 100 << 20, available: 50 << 20 };
         let want = "The node was low on resource: memory. Threshold quantity: 100Mi, available: 50Mi. \
                     Container c was using 64Mi, request is 0, has larger consumption of memory. ";

@@ -38,7 +38,7 @@ pub(super) enum Outcome {
     Refused(String),
     Failed(String),
     /// The probe cannot run as declared.
-    NotAsked(String),
+    Invalid(String),
 }
 
 pub(super) fn attempt(probe: &Probe, target: Target) -> BoxFuture<'static, Outcome> {
@@ -48,7 +48,7 @@ pub(super) fn attempt(probe: &Probe, target: Target) -> BoxFuture<'static, Outco
 /// Performs the check with a timeout.
 pub(super) async fn check(check: Check, timeout: Duration, target: Target) -> Outcome {
     let (asked, result) = match check {
-        Check::Impossible(why) => return Outcome::NotAsked(why.to_owned()),
+        Check::Impossible(why) => return Outcome::Invalid(why.to_owned()),
         Check::Exec(command) => return exec(&command, timeout, &target).await,
         Check::Grpc { port, service } => {
             let address = SocketAddr::new(target.address, port);
@@ -68,8 +68,8 @@ pub(super) async fn check(check: Check, timeout: Duration, target: Target) -> Ou
     };
     match result {
         Ok(Ok(())) => Outcome::Passed,
-        Ok(Err(Failure::Answer(message))) => Outcome::Refused(message),
-        Ok(Err(Failure::NoAnswer(message))) => Outcome::Failed(format!("{asked}: {message}")),
+        Ok(Err(Failure::BadResponse(message))) => Outcome::Refused(message),
+        Ok(Err(Failure::NoResponse(message))) => Outcome::Failed(format!("{asked}: {message}")),
         Err(_) => Outcome::Failed(format!("{asked}: context deadline exceeded")),
     }
 }
@@ -88,8 +88,8 @@ async fn exec(command: &[String], timeout: Duration, target: &Target) -> Outcome
 }
 
 enum Failure {
-    Answer(String),
-    NoAnswer(String),
+    BadResponse(String),
+    NoResponse(String),
 }
 
 fn name_of(host: Option<&str>, target: &Target) -> String {
@@ -116,25 +116,29 @@ async fn connect(host: Option<&str>, port: u16, target: &Target) -> Result<TcpSt
     };
     connected.map_err(|error| {
         let refused = error.kind() == std::io::ErrorKind::ConnectionRefused;
-        Failure::NoAnswer(if refused { "connect: connection refused".to_owned() } else { error.to_string() })
+        Failure::NoResponse(if refused {
+            "connect: connection refused".to_owned()
+        } else {
+            error.to_string()
+        })
     })
 }
 
 /// Performs a gRPC health check.
 async fn health(address: SocketAddr, service: &str, target: Target) -> Result<(), Failure> {
-    let request = grpc::request(address, service).map_err(|error| Failure::NoAnswer(error.to_string()))?;
+    let request = grpc::request(address, service).map_err(|error| Failure::NoResponse(error.to_string()))?;
     if let Some(handler) = target.local.lookup(address) {
         let response = handler.call(Caller { addr: target.from }, request).await;
-        let response = response.map_err(|error| Failure::NoAnswer(error.to_string()))?;
-        return grpc::judge(response).await.map_err(Failure::Answer);
+        let response = response.map_err(|error| Failure::NoResponse(error.to_string()))?;
+        return grpc::judge(response).await.map_err(Failure::BadResponse);
     }
     let stream = connect(None, address.port(), &target).await?;
-    let broken = |error: hyper::Error| Failure::NoAnswer(error.to_string());
+    let broken = |error: hyper::Error| Failure::NoResponse(error.to_string());
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(broken)?;
     let answer = async {
         let response = sender.send_request(request).await.map_err(broken)?;
-        grpc::judge(response).await.map_err(Failure::Answer)
+        grpc::judge(response).await.map_err(Failure::BadResponse)
     };
     while_open(connection, answer).await
 }
@@ -150,7 +154,7 @@ async fn while_open<T>(
         outcome = &mut exchange => outcome,
         // The server may close right after responding; the response is still readable.
         ended = connection => match ended {
-            Err(error) => Err(Failure::NoAnswer(error.to_string())),
+            Err(error) => Err(Failure::NoResponse(error.to_string())),
             Ok(()) => exchange.await,
         },
     }
@@ -162,7 +166,7 @@ async fn http(check: HttpCheck, target: Target) -> Result<(), Failure> {
     let status = match handler {
         Some(_) if check.tls => {
             let why = "a WebAssembly container serves plain HTTP: use scheme HTTP";
-            return Err(Failure::NoAnswer(why.to_owned()));
+            return Err(Failure::NoResponse(why.to_owned()));
         }
         Some(handler) => in_process(handler, &check, &target).await?,
         None => over_tcp(&check, &target).await?,
@@ -170,7 +174,7 @@ async fn http(check: HttpCheck, target: Target) -> Result<(), Failure> {
     if (200..400).contains(&status.as_u16()) {
         return Ok(());
     }
-    Err(Failure::Answer(format!("HTTP probe failed with statuscode: {}", status.as_u16())))
+    Err(Failure::BadResponse(format!("HTTP probe failed with statuscode: {}", status.as_u16())))
 }
 
 async fn in_process(
@@ -186,7 +190,7 @@ async fn in_process(
         // The statuses that the proxy would return.
         Err(CallError::Trap(_)) => Ok(StatusCode::INTERNAL_SERVER_ERROR),
         Err(CallError::NoResponse) => Ok(StatusCode::BAD_GATEWAY),
-        Err(error) => Err(Failure::NoAnswer(error.to_string())),
+        Err(error) => Err(Failure::NoResponse(error.to_string())),
     }
 }
 
@@ -196,7 +200,7 @@ async fn over_tcp(check: &HttpCheck, target: &Target) -> Result<StatusCode, Fail
         return over(stream, check, target).await;
     }
     let secured = insecure_tls::connect(&name_of(check.host.as_deref(), target), stream).await;
-    over(secured.map_err(|error| Failure::NoAnswer(error.to_string()))?, check, target).await
+    over(secured.map_err(|error| Failure::NoResponse(error.to_string()))?, check, target).await
 }
 
 async fn over(
@@ -204,7 +208,7 @@ async fn over(
     check: &HttpCheck,
     target: &Target,
 ) -> Result<StatusCode, Failure> {
-    let broken = |error: hyper::Error| Failure::NoAnswer(error.to_string());
+    let broken = |error: hyper::Error| Failure::NoResponse(error.to_string());
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
     let request = request(check, &check.path, target, empty_body())?;
@@ -222,10 +226,10 @@ fn request(check: &HttpCheck, uri: &str, target: &Target, body: Body) -> Result<
         .header(header::ACCEPT, "*/*")
         .header(header::CONNECTION, "close")
         .body(body);
-    let mut request = built.map_err(|error| Failure::NoAnswer(error.to_string()))?;
+    let mut request = built.map_err(|error| Failure::NoResponse(error.to_string()))?;
     for (name, value) in &check.headers {
-        let name = HeaderName::try_from(name).map_err(|error| Failure::NoAnswer(error.to_string()))?;
-        let value = HeaderValue::try_from(value).map_err(|error| Failure::NoAnswer(error.to_string()))?;
+        let name = HeaderName::try_from(name).map_err(|error| Failure::NoResponse(error.to_string()))?;
+        let value = HeaderValue::try_from(value).map_err(|error| Failure::NoResponse(error.to_string()))?;
         request.headers_mut().insert(name, value);
     }
     Ok(request)

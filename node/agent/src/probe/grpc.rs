@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use isopod_node_net::body::{Body, full_body};
 
 /// Maximum response size. A valid response has only a few bytes.
-const ANSWER_BYTES: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
 /// `HealthCheckResponse.ServingStatus`, by its number.
 const STATUSES: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
 const SERVING: u64 = 1;
@@ -47,7 +47,7 @@ where
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| format!("error: health rpc probe failed: {error}"))?;
         match frame.into_data() {
-            Ok(data) if answer.len() + data.len() > ANSWER_BYTES => return Err(NO_STATUS.to_owned()),
+            Ok(data) if answer.len() + data.len() > RESPONSE_BYTES_MAX => return Err(NO_STATUS.to_owned()),
             Ok(data) => answer.extend_from_slice(&data),
             Err(frame) => trailers = frame.into_trailers().unwrap_or(trailers),
         }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn failures_are_told_in_the_kubelets_words() {
+    async fn failures_use_the_kubelets_wording() {
         let answer = |status: &str, message: &str, body: &'static [u8]| {
             let response = Response::builder().header("grpc-status", status).header("grpc-message", message);
             response.body(full_body(body)).unwrap()
@@ -147,8 +147,8 @@ mod tests {
             (answer("5", "unknown service", &[]), "error: health rpc probe failed: code 5: unknown service"),
             (Response::new(full_body("hello")), "the server does not support gRPC"),
         ] {
-            let told = judge(response).await.unwrap_err();
-            assert!(told.contains(want), "{told}");
+            let reported = judge(response).await.unwrap_err();
+            assert!(reported.contains(want), "{reported}");
         }
     }
 }

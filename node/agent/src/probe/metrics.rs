@@ -92,13 +92,13 @@ mod tests {
         results().passed.inc();
         // The container's next run.
         results().passed.inc();
-        let told = text(&[&probes.registry()]).unwrap();
+        let reported = text(&[&probes.registry()]).unwrap();
         for (result, count) in [("successful", 2), ("failed", 0)] {
             let line = format!(
                 "prober_probe_total{{probe_type=\"Liveness\",result=\"{result}\",container=\"c\",\
                  namespace=\"ns\",pod=\"p\",pod_uid=\"u\"}} {count}\n"
             );
-            assert!(told.contains(&line), "{told}");
+            assert!(reported.contains(&line), "{reported}");
         }
         probes.forget(&pod);
         assert_eq!(

@@ -30,16 +30,16 @@ enum End {
 }
 
 /// Maintains a connection until `shutdown` and publishes its number, or `None` while disconnected.
-pub(super) async fn keep(
+pub(super) async fn maintain(
     client: kube::Client,
     node: String,
-    told: watch::Sender<Option<String>>,
+    number_sender: watch::Sender<Option<String>>,
     shutdown: CancellationToken,
 ) {
     let mut failures: u32 = 1;
     loop {
-        let ended = shutdown.run_until_cancelled(connect(&client, &node, &told)).await;
-        told.send_if_modified(|number| number.take().is_some());
+        let ended = shutdown.run_until_cancelled(connect(&client, &node, &number_sender)).await;
+        number_sender.send_if_modified(|number| number.take().is_some());
         match ended {
             Some(End::Lost) => failures = 1,
             Some(End::Refused) => failures = failures.saturating_add(1),
@@ -53,7 +53,7 @@ pub(super) async fn keep(
     }
 }
 
-async fn connect(client: &kube::Client, node: &str, told: &watch::Sender<Option<String>>) -> End {
+async fn connect(client: &kube::Client, node: &str, number_sender: &watch::Sender<Option<String>>) -> End {
     let request = Request::get(format!("/isopod/v1/nodes/{node}/connection")).body(Body::empty());
     let Ok(request) = request else { return End::Unknown };
     let answer = match client.send(request).await {
@@ -75,13 +75,13 @@ async fn connect(client: &kube::Client, node: &str, told: &watch::Sender<Option<
     let mut line = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
         let Ok(data) = frame.into_data() else { continue };
-        if told.borrow().is_some() {
+        if number_sender.borrow().is_some() {
             continue;
         }
         line.extend_from_slice(&data);
         if let Some(end) = line.iter().position(|byte| *byte == b'\n') {
             let number = String::from_utf8_lossy(&line[..end]).into_owned();
-            told.send_replace(Some(number));
+            number_sender.send_replace(Some(number));
         } else if line.len() > LINE_BYTES_MAX {
             return End::Unknown;
         }
@@ -133,11 +133,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_is_made_again_until_there_is_one_and_when_it_is_lost() {
         let (cut, stop) = (CancellationToken::new(), CancellationToken::new());
-        let (told, mut number) = watch::channel(None);
-        let keeping = tokio::spawn(keep(client(cut.clone()), "n".into(), told, stop.clone()));
+        let (number_sender, mut number) = watch::channel(None);
+        let keeping = tokio::spawn(maintain(client(cut.clone()), "n".into(), number_sender, stop.clone()));
         let until = async |number: &mut watch::Receiver<Option<String>>, wanted: Option<&str>| {
-            let told = number.wait_for(|number| number.as_deref() == wanted);
-            drop(tokio::time::timeout(Duration::from_secs(60), told).await.expect("in time").unwrap());
+            let changed = number.wait_for(|number| number.as_deref() == wanted);
+            drop(tokio::time::timeout(Duration::from_secs(60), changed).await.expect("in time").unwrap());
         };
         until(&mut number, Some("number-1")).await;
         cut.cancel();

@@ -193,7 +193,7 @@ pub(super) fn address(node: &Node) -> Option<IpAddr> {
 }
 
 /// Whether the Node points to a process other than the one at this address and server port.
-pub(super) fn leads_elsewhere(node: &Node, (own, server_port): (IpAddr, u16)) -> bool {
+pub(super) fn has_other_endpoint(node: &Node, (own, server_port): (IpAddr, u16)) -> bool {
     let port = || Some(node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port);
     address(node).is_some_and(|address| address != own || port() != Some(server_port.into()))
 }
@@ -288,7 +288,7 @@ mod tests {
         assert!(!is_ready(&known));
         let now = at("2026-01-01T02:00:00Z");
         let all = conditions(&known, Health { disk_pressure: true, ..Health::default() }, now);
-        let told: Vec<_> = all
+        let reported: Vec<_> = all
             .iter()
             .map(|one| {
                 let since = one.last_transition_time.as_ref().unwrap().0;
@@ -301,7 +301,7 @@ mod tests {
             ("PIDPressure", "False", "KubeletHasSufficientPID", now),
             ("Ready", "True", "KubeletReady", now),
         ];
-        assert_eq!(told, want);
+        assert_eq!(reported, want);
         assert_eq!(changed(&known, &all), ["NodeReady"], "what was unknown is no change but for Ready");
         let leaving = conditions(&known, Health { leaving: true, ..Health::default() }, now);
         assert_eq!(

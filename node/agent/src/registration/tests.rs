@@ -76,7 +76,7 @@ impl FakeApi {
 struct Fixture {
     api: FakeApi,
     registration: Registration,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 async fn registered() -> Fixture {
@@ -86,9 +86,10 @@ async fn registered() -> Fixture {
         leases: Arc::new(Mutex::new(StatusCode::OK)),
         node: Arc::new(Mutex::new(node)),
     };
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let client = api.client();
-    let images = Images::open(isopod_images::Config::new(folder.path().to_owned()), client.clone()).unwrap();
+    let images =
+        Images::open(isopod_images::Config::new(directory.path().to_owned()), client.clone()).unwrap();
     let (events, _) = Events::new(client.clone(), "n");
     let facts = NodeInfo {
         name: "n".into(),
@@ -105,7 +106,7 @@ async fn registered() -> Fixture {
     let health = health::Shared::default();
     let registration = Registration::register(facts, &client, images, None, events, &health).await.unwrap();
     assert_eq!(api.ready(), "True");
-    Fixture { api, registration, _folder: folder }
+    Fixture { api, registration, _directory: directory }
 }
 
 #[tokio::test]
@@ -137,6 +138,6 @@ fn what_was_refused_is_not_tried_again() {
     let api =
         |code| kube::Error::Api(Box::new(kube::core::Status { code, ..kube::core::Status::failure("", "") }));
     for (code, want) in [(403, false), (422, false), (429, true), (503, true)] {
-        assert_eq!(may_pass(&api(code)), want, "{code}");
+        assert_eq!(is_transient(&api(code)), want, "{code}");
     }
 }

@@ -45,13 +45,13 @@ impl Starter {
             biased;
             () = job.compiles.cancelled() => {
                 let (began, message) = (Instant::now(), format!("Compiling image \"{name}\" to native code"));
-                self.tell(request, Kind::Normal, "Compiling", message.clone());
+                self.emit_event(request, Kind::Normal, "Compiling", message.clone());
                 request.report_progress(Some(message)).await;
                 let prepared = job.result.clone().await;
                 request.report_progress(None).await;
                 if matches!(prepared, Ok(Ok(_))) {
                     let message = format!("Compiled image \"{name}\" in {:.1}s", began.elapsed().as_secs_f64());
-                    self.tell(request, Kind::Normal, "Compiled", message);
+                    self.emit_event(request, Kind::Normal, "Compiled", message);
                 }
                 prepared
             }

@@ -31,11 +31,11 @@ impl Starter {
         let name = request.declared.image.as_deref().unwrap_or_default();
         check_name(name).map_err(|error| refused_image(&error))?;
         let policy = PullPolicy::of(request.declared.image_pull_policy.as_deref(), name);
-        let insists = self.insisted_runtime(request).await?;
+        let required = self.required_runtime(request).await?;
         let named = isopod_images::Credentials::named_by(&request.pod);
-        let here = self.images.present_for(name, &named).is_some() && insists != Some(DOCKER);
+        let here = self.images.present_for(name, &named).is_some() && required != Some(DOCKER);
         let mut uninspected = None;
-        if let Some(docker) = self.docker.as_ref().filter(|_| insists != Some(WASM) && !here) {
+        if let Some(docker) = self.docker.as_ref().filter(|_| required != Some(WASM) && !here) {
             let known = if policy == PullPolicy::Always {
                 Ok(None)
             } else {
@@ -43,28 +43,28 @@ impl Starter {
             };
             match known {
                 Ok(Some(image)) => {
-                    let told = format!("Container image \"{name}\" already present on machine");
-                    self.tell(request, Kind::Normal, "Pulled", told);
+                    let pulled_message = format!("Container image \"{name}\" already present on machine");
+                    self.emit_event(request, Kind::Normal, "Pulled", pulled_message);
                     return Ok(Source::Docker(Box::new(image)));
                 }
                 Ok(None) => {}
-                Err(refused) if insists == Some(DOCKER) => return Err(refused),
+                Err(refused) if required == Some(DOCKER) => return Err(refused),
                 Err(refused) => uninspected = Some(refused),
             }
         }
         // WebAssembly needs no daemon. Any other image waits for it.
-        let insists = if uninspected.is_some() { Some(WASM) } else { insists };
+        let required = if uninspected.is_some() { Some(WASM) } else { required };
         let asks = !here || policy == PullPolicy::Always;
         let pulls = asks && policy != PullPolicy::Never;
         if pulls {
-            self.tell(request, Kind::Normal, "Pulling", format!("Pulling image \"{name}\""));
+            self.emit_event(request, Kind::Normal, "Pulling", format!("Pulling image \"{name}\""));
             if request.restart == 0 {
                 self.work.pulling(request.uid(), request.slot);
             }
         }
         let credentials = if asks { self.sources.credentials(&request.pod).await } else { named };
         let began = std::time::Instant::now();
-        let source = self.fetch(request, policy, insists, &credentials).await;
+        let source = self.fetch(request, policy, required, &credentials).await;
         if pulls {
             self.work.image_pulled(began.elapsed(), source.is_ok());
         }
@@ -77,13 +77,13 @@ impl Starter {
         &self,
         request: &Request,
         policy: PullPolicy,
-        insists: Option<&str>,
+        required: Option<&str>,
         credentials: &isopod_images::Credentials,
     ) -> Result<Source, StartError> {
         let name = request.declared.image.as_deref().unwrap_or_default();
         let mut unreached = None;
-        if insists != Some(DOCKER) || policy == PullPolicy::Never {
-            let may_be_docker = self.docker.is_some() && insists != Some(WASM);
+        if required != Some(DOCKER) || policy == PullPolicy::Never {
+            let may_be_docker = self.docker.is_some() && required != Some(WASM);
             match self.images.ensure(name, policy, credentials.clone()).await {
                 Ok(ready) => return Ok(Source::Wasm(ready)),
                 Err(error) => match &*error {
@@ -113,7 +113,7 @@ impl Starter {
     }
 
     /// The runtime that the pod's RuntimeClass names as its handler.
-    async fn insisted_runtime(&self, request: &Request) -> Result<Option<&'static str>, StartError> {
+    async fn required_runtime(&self, request: &Request) -> Result<Option<&'static str>, StartError> {
         let Some(name) = runtime_class::of(spec(&request.pod)) else { return Ok(None) };
         let ours =
             |handler: &str| [WASM, DOCKER].into_iter().find(|own| *own == runtime_class::runtime(handler));
@@ -155,10 +155,15 @@ impl Starter {
             Some(Ok(loaded)) => loaded,
             Some(Err(error)) if !is_for_daemon(&error) => return Err(refused_image(&error)),
             _ => {
-                let tell = |news| {
-                    self.tell(request, Kind::Normal, "Pulling", format!("Pulling image \"{name}\": {news}"))
+                let on_progress = |news| {
+                    self.emit_event(
+                        request,
+                        Kind::Normal,
+                        "Pulling",
+                        format!("Pulling image \"{name}\": {news}"),
+                    )
                 };
-                docker.pull(name, &self.images.logins(name, credentials).await, tell).await
+                docker.pull(name, &self.images.logins(name, credentials).await, on_progress).await
             }
         };
         let image = pulled.map_err(|error| match error {
@@ -170,10 +175,10 @@ impl Starter {
             }
         })?;
         let (time, size) = (format!("{}ms", started.elapsed().as_millis()), image.size);
-        let told = format!(
+        let pulled_message = format!(
             "Successfully pulled image \"{name}\" in {time} ({time} including waiting). Image size: {size} bytes."
         );
-        self.tell(request, Kind::Normal, "Pulled", told);
+        self.emit_event(request, Kind::Normal, "Pulled", pulled_message);
         Ok(image)
     }
 
@@ -200,8 +205,9 @@ impl Starter {
                     let read = move || logs.last_time(&pod, &name, attempt);
                     tokio::task::spawn_blocking(read).await.ok().flatten()
                 };
-                let sandbox =
-                    docker.sandbox(&request.pod, request.address, None, self.tells_killed(request)).await;
+                let sandbox = docker
+                    .sandbox(&request.pod, request.address, None, self.sandbox_exit_reporter(request))
+                    .await;
                 let sandbox = sandbox.map_err(no_sandbox)?;
                 let logs = self.logs.open(&pod_ref(&request.pod), name, attempt);
                 let container = docker.follow_found(found, Run { uid, name, attempt }, logs, logged).await;
@@ -225,8 +231,8 @@ impl Starter {
         let docker = self.docker.as_ref().ok_or_else(no_docker)?;
         let (pod, declared) = (&request.pod, &request.declared);
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        self.tell_platform(request, docker, image);
-        self.tell_missing_names(request);
+        self.warn_wrong_platform(request, docker, image);
+        self.warn_missing_dns(request);
         let prepared =
             self.prepare(request, &image.env, &image.entrypoint, &image.cmd, MountSupport::Files).await?;
         if docker.knows(uid) {
@@ -260,7 +266,8 @@ impl Starter {
             sandbox_is_made.await.ok();
             docker.make(wanted).await
         };
-        let sandbox = docker.sandbox(pod, request.address, Some(is_made), self.tells_killed(request));
+        let sandbox =
+            docker.sandbox(pod, request.address, Some(is_made), self.sandbox_exit_reporter(request));
         let (sandbox, made) = tokio::join!(sandbox, making);
         let sandbox = sandbox.map_err(|error| {
             let message = format!("Failed to create pod sandbox: {error}");
@@ -276,7 +283,7 @@ impl Starter {
             }
             other => not_started(other),
         })?;
-        self.tell(request, Kind::Normal, "Created", format!("Created container: {}", declared.name));
+        self.emit_event(request, Kind::Normal, "Created", format!("Created container: {}", declared.name));
         // The container may connect to DNS, a Service or localhost at once, so wait briefly for the proxy.
         let _ = tokio::time::timeout(PROXY_READY_TIMEOUT, self.local.furnished()).await;
         let id = docker.start(made).await.map_err(|error| match error {
@@ -292,12 +299,12 @@ impl Starter {
             started.container.stop(HOOK_GRACE).await;
             return Err(refused);
         }
-        self.tell(request, Kind::Normal, "Started", format!("Started container {}", declared.name));
+        self.emit_event(request, Kind::Normal, "Started", format!("Started container {}", declared.name));
         Ok(started)
     }
 
     /// Returns a callback that emits the event for containers that were killed because their sandbox exited.
-    fn tells_killed(&self, request: &Request) -> impl Fn() + Send + use<> {
+    fn sandbox_exit_reporter(&self, request: &Request) -> impl Fn() + Send + use<> {
         let (events, about) = (self.events.clone(), Events::about(&request.pod, None));
         let message = "Pod sandbox changed: it exited, so its remaining containers were killed.";
         move || events.tell(about.clone(), Kind::Normal, "SandboxChanged", message.to_owned())
@@ -305,7 +312,7 @@ impl Starter {
 
     /// Warns about an image for another platform. It is not rejected, since emulation may run it; otherwise it exits at
     /// once.
-    fn tell_platform(&self, request: &Request, docker: &Docker, image: &Image) {
+    fn warn_wrong_platform(&self, request: &Request, docker: &Docker, image: &Image) {
         let own = format!("linux/{}", docker.architecture());
         if image.platform != own {
             let name = request.declared.image.as_deref().unwrap_or_default();
@@ -314,13 +321,13 @@ impl Starter {
                  \"exec format error\"",
                 image.platform
             );
-            self.tell(request, Kind::Warning, "WrongPlatform", message);
+            self.emit_event(request, Kind::Warning, "WrongPlatform", message);
         }
     }
 
     /// Warns that cluster DNS is unavailable on the host network. The event reason is the kubelet's for the same
     /// fallback.
-    fn tell_missing_names(&self, request: &Request) {
+    fn warn_missing_dns(&self, request: &Request) {
         let spec = spec(&request.pod);
         if spec.host_network == Some(true) && spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet") {
             let message = "dnsPolicy ClusterFirstWithHostNet is treated as Default: names of Services and pods do \
@@ -356,8 +363,8 @@ async fn present(docker: &Docker, name: &str, loads: bool) -> Result<Option<Imag
 }
 
 /// The Docker id of the container whose process namespace is shared.
-fn process_of(beside: &TargetContainer) -> Result<&str, String> {
-    let TargetContainer { name, id } = beside;
+fn process_of(target: &TargetContainer) -> Result<&str, String> {
+    let TargetContainer { name, id } = target;
     let id = id
         .as_deref()
         .ok_or_else(|| format!("unable to find target container {name:?}: it is not running"))?;

@@ -27,7 +27,7 @@ impl Starter {
         handler: &Arc<dyn HttpHandler>,
         exposed: &[u16],
     ) -> Result<Vec<Registration>, StartError> {
-        self.tell_unopened(request, |port| !is_tcp(port));
+        self.warn_unopened(request, |port| !is_tcp(port));
         let pod = identity(&request.pod, request.address, &self.local);
         // For a host port, the machine's address identifies the pod.
         let by_host = host_ports(&request.declared, is_tcp, self.host.address);
@@ -92,7 +92,7 @@ impl Starter {
         way: &PodNetwork,
         wanted: impl Fn(fn(&ContainerPort) -> bool) -> Vec<(SocketAddr, u16)>,
     ) -> Vec<PortRelay> {
-        self.tell_unopened(request, |port| !is_tcp(port) && !is_udp(port));
+        self.warn_unopened(request, |port| !is_tcp(port) && !is_udp(port));
         let inside = |port| SocketAddr::new(request.address, port);
         let traffic = self.local.traffic(request.address);
         let failed = |at: SocketAddr, port: u16, error: &io::Error| {
@@ -100,7 +100,7 @@ impl Starter {
                 "Cannot listen on {at} on this machine: {error}. Port {port} of the pod is still \
                  reachable within the cluster"
             );
-            self.tell(request, Kind::Warning, "ListenFailed", message);
+            self.emit_event(request, Kind::Warning, "ListenFailed", message);
         };
         let connections = wanted(is_tcp).into_iter().filter_map(|(at, port)| {
             let (to, way, traffic) = (inside(port), way.clone(), Arc::clone(&traffic));
@@ -130,7 +130,7 @@ impl Starter {
     }
 
     /// Warns about host ports that the scheduler reserves for the pod but that cannot be opened.
-    fn tell_unopened(&self, request: &Request, is_unopened: fn(&ContainerPort) -> bool) {
+    fn warn_unopened(&self, request: &Request, is_unopened: fn(&ContainerPort) -> bool) {
         if spec(&request.pod).host_network == Some(true) {
             return;
         }
@@ -147,7 +147,7 @@ impl Starter {
                 continue;
             };
             let message = format!("hostPort {number} is reserved for the pod, but not opened: {why}");
-            self.tell(request, Kind::Warning, "HostPortNotOpened", message);
+            self.emit_event(request, Kind::Warning, "HostPortNotOpened", message);
         }
     }
 }

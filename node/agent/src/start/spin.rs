@@ -74,7 +74,7 @@ impl Starter {
             });
         }
         for problem in problems {
-            self.tell(request, Kind::Warning, "InvalidVariable", problem);
+            self.emit_event(request, Kind::Warning, "InvalidVariable", problem);
         }
         Ok((router, components))
     }

@@ -53,7 +53,12 @@ impl Starter {
             let _ = tokio::time::timeout(PROXY_READY_TIMEOUT, self.local.listeners_opened()).await;
         }
         self.after_start(request, None).await?;
-        self.tell(request, Kind::Normal, "Started", format!("Started container {}", request.declared.name));
+        self.emit_event(
+            request,
+            Kind::Normal,
+            "Started",
+            format!("Started container {}", request.declared.name),
+        );
         Ok(started)
     }
 
@@ -65,7 +70,12 @@ impl Starter {
         image: &Image,
         artifacts: Vec<Arc<Artifact>>,
     ) -> Result<Started, StartError> {
-        self.tell(request, Kind::Normal, "Created", format!("Created container: {}", request.declared.name));
+        self.emit_event(
+            request,
+            Kind::Normal,
+            "Created",
+            format!("Created container: {}", request.declared.name),
+        );
         let not_started = |error: isopod_wasm::StartError| StartError {
             reason: WaitingReason::RunContainerError,
             message: error.to_string(),
@@ -130,7 +140,7 @@ impl Starter {
         let (ports, datagram_ports) = match artifact.world() {
             World::Http => (Vec::new(), Vec::new()),
             World::Command => {
-                prepared.mounts.extend(self.message_folder(request).await.map_err(not_configured)?);
+                prepared.mounts.extend(self.message_mount(request).await.map_err(not_configured)?);
                 (self.own_ports(request)?, self.datagram_ports(request))
             }
         };
@@ -157,7 +167,7 @@ impl Starter {
 
     /// Creates the directory for a command's termination message. HTTP containers get none, since they never exit on
     /// their own.
-    async fn message_folder(&self, request: &Request) -> Result<Option<Mount>, String> {
+    async fn message_mount(&self, request: &Request) -> Result<Option<Mount>, String> {
         let (volumes, pod, declared) = (self.volumes.clone(), request.pod.clone(), request.declared.clone());
         let made = tokio::task::spawn_blocking(move || volumes.message_folder(&pod, &declared)).await;
         let made = made.map_err(std::io::Error::other).flatten();

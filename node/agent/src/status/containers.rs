@@ -88,7 +88,7 @@ fn states(pod: &PodState, container: &ContainerState, now: Timestamp) -> (State,
     }
     match &container.phase {
         Phase::Waiting { blocked: Some(blocked) } => {
-            let (reason, message) = blocked_words(pod, container, blocked, now);
+            let (reason, message) = blocked_reason(pod, container, blocked, now);
             (waiting(reason, Some(message).filter(|message| !message.is_empty())), last)
         }
         Phase::Terminated(end) => match crash_message(pod, container, end, now) {
@@ -110,7 +110,7 @@ fn starting_reason(pod: &PodState, container: &ContainerState) -> &'static str {
     }
 }
 
-fn blocked_words(
+fn blocked_reason(
     pod: &PodState,
     container: &ContainerState,
     blocked: &Blocked,

@@ -221,12 +221,12 @@ fn a_failed_pod_says_why() {
     pod.containers[0].phase = running();
     pod.failure = Some(Failure { cause: Cause::Evicted, message: "too much".into(), grace: None });
     let status = status_at(&pod, 3);
-    let told = |status: &PodStatus| [&status.phase, &status.reason, &status.message].map(Clone::clone);
-    assert_eq!(told(&status), [Some("Running".into()), None, None], "not before everything has ended");
+    let reported = |status: &PodStatus| [&status.phase, &status.reason, &status.message].map(Clone::clone);
+    assert_eq!(reported(&status), [Some("Running".into()), None, None], "not before everything has ended");
     assert_eq!(condition(&status, "DisruptionTarget"), "True TerminationByKubelet too much");
     pod.containers[0].phase = ended(137, "Error");
     let status = status_at(&pod, 3);
-    assert_eq!(told(&status), ["Failed", "Evicted", "too much"].map(|text| Some(text.to_owned())));
+    assert_eq!(reported(&status), ["Failed", "Evicted", "too much"].map(|text| Some(text.to_owned())));
 }
 
 #[test]

@@ -41,9 +41,9 @@ async fn a_pod_that_names_the_node_and_does_not_fit_is_turned_away() {
     ] {
         assert_eq!(fate(&fixture, name, spec).await, want, "{name}");
     }
-    let told =
+    let reported =
         "Pod was rejected: Node didn't have enough resource: cpu, requested: 100000, used: 0, capacity: 2000";
-    assert_eq!(fixture.api.event("OutOfcpu").await, told);
+    assert_eq!(fixture.api.event("OutOfcpu").await, reported);
     node["spec"]["taints"][0]["effect"] = json!("NoExecute");
     node["status"]["allocatable"]["pods"] = json!("3");
     fixture.api.put_node(node);

@@ -141,11 +141,11 @@ impl Api {
         let pod = state.pods.entry(name.to_owned()).or_default();
         change(pod);
         pod["metadata"]["resourceVersion"] = json!(version.to_string());
-        let told = json!({"type": kind, "object": pod});
+        let watch_event = json!({"type": kind, "object": pod});
         if kind == "DELETED" {
             state.pods.remove(name);
         }
-        state.changes.push((version, told));
+        state.changes.push((version, watch_event));
         self.changed.send_replace(version);
     }
 

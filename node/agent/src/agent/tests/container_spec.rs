@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pod_without_service_links_is_told_of_the_api_server_alone() {
+async fn a_pod_without_service_links_gets_only_the_api_server() {
     let fixture = Fixture::new().await;
     for (name, links, web) in [
         ("unsaid", json!(null), "127.43.0.2"),
@@ -65,6 +65,6 @@ async fn a_host_ip_gives_no_port_at_the_address_of_another_pod() {
     fixture.api.create_pod("thief", hello(json!({"ports": [port]})));
     fixture.api.pod("thief", is_ready).await;
     assert_eq!(fixture.ask(&victim, 8080).await, None);
-    let told = fixture.api.event("HostPortNotOpened").await;
-    assert!(told.ends_with("is reserved for pods and Services"), "{told}");
+    let reported = fixture.api.event("HostPortNotOpened").await;
+    assert!(reported.ends_with("is reserved for pods and Services"), "{reported}");
 }

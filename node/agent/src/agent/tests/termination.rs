@@ -73,8 +73,8 @@ async fn slow_with_sidecar(fixture: &Fixture) -> Value {
 
 async fn sidecar_answers_after_its_hook(fixture: &Fixture, pod: &Value) {
     let read = || async { fixture.get(pod, 80, "/read?/v/told").await.expect("the sidecar answers") };
-    let told = async { while read().await != "written\n" {} };
-    tokio::time::timeout(DEADLINE, told).await.expect("its hook runs");
+    let hook_ran = async { while read().await != "written\n" {} };
+    tokio::time::timeout(DEADLINE, hook_ran).await.expect("its hook runs");
     assert_eq!(read().await, "written\n");
 }
 
@@ -119,7 +119,7 @@ async fn a_pod_that_is_being_deleted_has_no_longer_than_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_must_not_run_twice_has_failed_if_the_agent_ended_before_it_told_of_the_start() {
+async fn a_single_run_pod_fails_if_the_agent_exits_before_reporting_its_start() {
     let mut fixture = Fixture::new().await;
     let mut spec = tool(&["args"]);
     spec["containers"][0]["lifecycle"] = json!({"postStart": {"sleep": {"seconds": 3600}}});
@@ -187,7 +187,7 @@ async fn an_evicted_pod_gives_its_volumes_back_though_the_api_stores_nothing() {
     let spec = json!({"containers": containers, "volumes": [{"name": "v", "emptyDir": {}}]});
     fixture.api.create_pod("p", spec);
     fixture.api.pod("p", is_ready).await;
-    let volume = fixture.folder.path().join("volumes/uid-p/v");
+    let volume = fixture.directory.path().join("volumes/uid-p/v");
     assert!(volume.exists());
     fixture.api.fail_writes(usize::MAX, false);
     let freed = fixture.ask.evict("uid-p".to_owned(), "nodefs.available", String::new()).await;
