@@ -30,7 +30,7 @@ use crate::wasi::guest::Guest;
 
 /// Number of recently prepared artifacts that stay loaded without a container, since they are likely to be needed
 /// again.
-const KEPT: usize = 32;
+const RECENT_MAX: usize = 32;
 /// The interval of unload checks. An artifact that is unused at two consecutive checks is unloaded; its code stays on
 /// disk.
 const UNLOAD_CHECK: Duration = Duration::from_secs(10);
@@ -207,7 +207,7 @@ impl Artifacts {
         });
         *held = Arc::downgrade(&artifact);
         drop(held);
-        self.inner.index().keep(artifact.clone());
+        self.inner.index().remember(artifact.clone());
         Ok(artifact)
     }
 
@@ -361,13 +361,13 @@ impl Index {
         use PrepareError::{Invalid, MissingImports, NoEntryPoint, NotWasm};
         if matches!(error, NotWasm | Invalid(_) | MissingImports(_) | NoEntryPoint { .. }) {
             self.rejected.push_front((digest.clone(), error.clone()));
-            self.rejected.truncate(KEPT);
+            self.rejected.truncate(RECENT_MAX);
         }
     }
 
-    fn keep(&mut self, artifact: Arc<Artifact>) {
+    fn remember(&mut self, artifact: Arc<Artifact>) {
         self.recent.push_back((artifact, false));
-        if self.recent.len() > KEPT {
+        if self.recent.len() > RECENT_MAX {
             self.recent.pop_front();
             // Drop the slots of unloaded artifacts. A slot that is being prepared has a second owner.
             self.slots.retain(|_, slot| {

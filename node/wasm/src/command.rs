@@ -131,7 +131,7 @@ impl Command {
             if let End::Failed(failure) = &end {
                 report.traps.record(&"the command", failure);
             }
-            report.end(judge(end));
+            report.end(termination(end));
         });
         Self { cancel }
     }
@@ -197,7 +197,7 @@ impl End {
     }
 }
 
-fn judge(end: End) -> Ended {
+fn termination(end: End) -> Ended {
     let (code, reason, message) = match end {
         End::Exited(0) | End::OutOfMemory(0) => (0, Reason::Completed, String::new()),
         End::Exited(code) => (code, Reason::Error, String::new()),
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn ends_are_told_as_those_of_processes() {
+    async fn exits_are_reported_like_those_of_processes() {
         let trap = || wasmtime::Error::from(Trap::UnreachableCodeReached);
         let trap_text = "wasm trap: wasm `unreachable` instruction executed";
         let exit = |code| Err(wasmtime::Error::from(I32Exit(code)));
@@ -238,9 +238,12 @@ mod tests {
         for (result, refused, code, reason, message) in cases {
             let mut memory = MemoryLimit::new(Some(1), Arc::default());
             assert_eq!(memory.memory_growing(0, if refused { 2 } else { 1 }, None).await.unwrap(), !refused);
-            assert_eq!(judge(End::new(result, &memory)), Ended { code, reason, message: message.into() });
+            assert_eq!(
+                termination(End::new(result, &memory)),
+                Ended { code, reason, message: message.into() }
+            );
         }
         let stopped = Ended { code: 143, reason: Reason::Error, message: "stopped".into() };
-        assert_eq!(judge(End::Failed(Failure::Cancelled)), stopped);
+        assert_eq!(termination(End::Failed(Failure::Cancelled)), stopped);
     }
 }

@@ -11,11 +11,11 @@ use wasmtime::{
 /// Bytes of written pages that are reset and stay resident in a slot when its instance ends, which saves the next
 /// instance their page faults. A request to StarlingMonkey writes most of this. Every slot that such a guest has used
 /// costs this much memory.
-const KEPT_MEMORY_BYTES: usize = 1 << 20;
+const RESIDENT_MEMORY_BYTES: usize = 1 << 20;
 /// The same when the kernel cannot report written pages (before Linux 6.7): the whole range is reset every time.
-const BLINDLY_KEPT_BYTES: usize = 64 * 1024;
+const RESIDENT_BYTES_WITHOUT_SCAN: usize = 64 * 1024;
 /// The same for tables.
-const KEPT_TABLE_BYTES: usize = 4096;
+const RESIDENT_TABLE_BYTES: usize = 4096;
 /// The average number of tables in a live component: its own and those of its shims.
 pub(crate) const TABLES: u32 = 3;
 /// Maximum core instances in one component. Interpreters consist of dozens of libraries.
@@ -80,8 +80,12 @@ pub(crate) fn config(abi: Abi, live_instances: u32) -> Config {
         .max_core_instance_size(INSTANCE_BYTES)
         .max_memory_size(MEMORY_BYTES)
         .table_elements(TABLE_ELEMENTS)
-        .linear_memory_keep_resident(if sees_writes { KEPT_MEMORY_BYTES } else { BLINDLY_KEPT_BYTES })
-        .table_keep_resident(KEPT_TABLE_BYTES)
+        .linear_memory_keep_resident(if sees_writes {
+            RESIDENT_MEMORY_BYTES
+        } else {
+            RESIDENT_BYTES_WITHOUT_SCAN
+        })
+        .table_keep_resident(RESIDENT_TABLE_BYTES)
         .pagemap_scan(Enabled::Auto);
     let mut config = Config::new();
     config

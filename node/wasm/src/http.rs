@@ -213,7 +213,7 @@ impl HttpContainer {
         let asked = RequestLine(request.method().clone(), request.uri().clone());
         let mut store = Guest::store(self.component.engine(), self.grants.clone());
         let written = store.data().memory.written();
-        let answer = DirtyPages::watch(written, self.component.answer_once(&mut store, request, sender));
+        let answer = DirtyPages::watch(written, self.component.handle_fresh(&mut store, request, sender));
         // These are part of the guest's task, so that they also stop a background guest whose client is not reading.
         let backstop = self.request_timeout.map(|timeout| timeout + FINISH_TIME);
         let failure = tokio::select! {
@@ -253,7 +253,7 @@ impl HttpContainer {
         let (sender, receiver) = oneshot::channel();
         let (mut asked, mut until) = ((request, sender), None);
         let pending = loop {
-            asked = match pool.give(asked.0, asked.1) {
+            asked = match pool.assign(asked.0, asked.1) {
                 Ok(pending) => break pending,
                 Err(back) => *back,
             };
@@ -317,7 +317,7 @@ impl HttpContainer {
         };
 
         let (parts, body) = response.into_parts();
-        let is_whole = pending.is_answered() && matches!(self.component, Linked::P2(_));
+        let is_whole = pending.has_returned() && matches!(self.component, Linked::P2(_));
         let body = if is_whole && !pending.has_failed() {
             whole(body).await
         } else {

@@ -149,9 +149,9 @@ impl Node {
 }
 
 /// A read-only mount at `/data`.
-fn data(folder: &Path) -> Mount {
+fn data(directory: &Path) -> Mount {
     Mount {
-        host_path: folder.to_owned(),
+        host_path: directory.to_owned(),
         guest_path: "/data".to_owned(),
         access: Access::ReadOnly,
         held: None,
@@ -178,9 +178,9 @@ fn pod_ref() -> PodRef {
 /// The prebuilt component of a sample or a test guest.
 fn wasm(guest: &str) -> Bytes {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let found = ["samples", "tests/guests"]
-        .iter()
-        .find_map(|folder| std::fs::read(root.join(folder).join(guest).join(format!("{guest}.wasm"))).ok());
+    let found = ["samples", "tests/guests"].iter().find_map(|directory| {
+        std::fs::read(root.join(directory).join(guest).join(format!("{guest}.wasm"))).ok()
+    });
     found.unwrap_or_else(|| panic!("no prebuilt guest {guest}")).into()
 }
 

@@ -58,11 +58,11 @@ impl Pod for PodAccess {
             match self.outbound.connect(&self.pod, SocketAddr::new(address, port)).await {
                 Ok(carry) => {
                     let (client, proxy) = tokio::io::duplex(PIPE_BYTES);
-                    let carried = carry(Stream::in_process(proxy, self.pod.traffic.clone()));
+                    let traffic_relay = carry(Stream::in_process(proxy, self.pod.traffic.clone()));
                     let closed = CancellationToken::new();
                     let connection = Connection { pipe: client, _closed: closed.clone().drop_guard() };
                     // The task ends at most `LINGER` after the connection closes.
-                    let _relay = tokio::spawn(relay(carried, closed, slot));
+                    let _relay = tokio::spawn(relay(traffic_relay, closed, slot));
                     return Ok(Box::new(connection));
                 }
                 Err(OutboundError::Denied { .. }) => {
@@ -79,9 +79,9 @@ impl Pod for PodAccess {
     }
 }
 
-async fn relay(mut carried: impl Future<Output = ()> + Unpin, closed: CancellationToken, _slot: Slot) {
-    if closed.run_until_cancelled(&mut carried).await.is_none() {
-        let _ = tokio::time::timeout(LINGER, carried).await;
+async fn relay(mut traffic_relay: impl Future<Output = ()> + Unpin, closed: CancellationToken, _slot: Slot) {
+    if closed.run_until_cancelled(&mut traffic_relay).await.is_none() {
+        let _ = tokio::time::timeout(LINGER, traffic_relay).await;
     }
 }
 

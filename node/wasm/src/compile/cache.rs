@@ -33,7 +33,7 @@ impl CodeCache {
             .mode(0o700)
             .create(directory.join(function_cache::DIRECTORY))?;
         for dir in [cache_dir, &directory, &directory.join(function_cache::DIRECTORY)] {
-            owned_by_us_alone(dir)?;
+            check_private(dir)?;
         }
         for entry in fs::read_dir(cache_dir)? {
             let entry = entry?;
@@ -158,7 +158,7 @@ fn checksum(code: &[u8]) -> String {
     hex(&Sha256::digest(code))
 }
 
-fn owned_by_us_alone(dir: &Path) -> io::Result<()> {
+fn check_private(dir: &Path) -> io::Result<()> {
     let meta = fs::symlink_metadata(dir)?;
     let ours = meta.is_dir() && meta.uid() == rustix::process::geteuid().as_raw() && meta.mode() & 0o022 == 0;
     if ours {

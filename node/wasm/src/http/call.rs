@@ -40,7 +40,7 @@ impl Linked {
     }
 
     /// Handles one request with a fresh instance, including the work that the guest does after responding.
-    pub(super) async fn answer_once(
+    pub(super) async fn handle_fresh(
         &self,
         store: &mut Store<Guest>,
         request: Request<Body>,
@@ -49,14 +49,14 @@ impl Linked {
         match self {
             Self::P2(linked) => {
                 let proxy = linked.instantiate_async(&mut *store).await?;
-                answer_alone(&proxy, store, request, sender).await.map(drop)
+                handle_p2(&proxy, store, request, sender).await.map(drop)
             }
             Self::P3(linked) => {
                 store.data_mut().outgoing.serve(&request);
                 let service = linked.instantiate_async(&mut *store).await?;
                 let work = store.run_concurrent(async |guests| {
                     let (is_read, gone) = oneshot::channel::<()>();
-                    answer_beside_others(&service, guests, request, sender, is_read).await?;
+                    handle_p3(&service, guests, request, sender, is_read).await?;
                     // Streams and trailers that the guest only forwards need its store to run, even if the guest is
                     // idle.
                     let _ = gone.await;
@@ -71,7 +71,7 @@ impl Linked {
 
 /// Handles a request with a WASI 0.2 instance, which is done with it on return. Returns false if it set no response;
 /// the instance may then still hold `sender`, and must be dropped.
-pub(super) async fn answer_alone(
+pub(super) async fn handle_p2(
     proxy: &Proxy,
     store: &mut Store<Guest>,
     request: Request<Body>,
@@ -94,7 +94,7 @@ pub(super) async fn answer_alone(
 
 /// Handles a request with a WASI 0.3 instance. On return it may still be writing the body, which holds `kept` until it
 /// is dropped.
-pub(super) async fn answer_beside_others(
+pub(super) async fn handle_p3(
     service: &Service,
     guests: &Accessor<Guest>,
     request: Request<Body>,

@@ -43,7 +43,7 @@ struct Instance {
     left: u32,
     next_request: u64,
     /// The deadlines of abandoned requests, by request number.
-    given_up: Vec<(u64, Stop)>,
+    abandoned_requests: Vec<(u64, Stop)>,
     /// The deadline for a retired instance to finish.
     retired: Option<Stop>,
     deadline: watch::Sender<Option<Stop>>,
@@ -124,7 +124,7 @@ impl Pool {
     }
 
     /// Assigns a request to an instance with spare capacity, or returns it.
-    pub(super) fn give(
+    pub(super) fn assign(
         self: &Arc<Self>,
         request: Request<Body>,
         sender: ResponseSender,
@@ -176,7 +176,7 @@ impl Pool {
             working_on: 0,
             left: self.reuse.requests,
             next_request: 0,
-            given_up: Vec::new(),
+            abandoned_requests: Vec::new(),
             retired: None,
             deadline: deadline_sender,
             ended: ended_receiver,
@@ -188,7 +188,7 @@ impl Pool {
     }
 
     /// Retires an idle instance and returns true, unless a request has just been assigned to it.
-    pub(super) fn leave(&self, id: u64) -> bool {
+    pub(super) fn retire_if_idle(&self, id: u64) -> bool {
         let mut instances = self.instances();
         let Some(instance) = instances.find(id) else { return true };
         if instance.working_on > 0 {
@@ -291,7 +291,8 @@ impl Instance {
         if self.jobs.is_none() && self.working_on == 0 && self.retired.is_none() {
             self.retired = Some((Instant::now() + FINISH_TIME, Some(ResponseEnd::Complete)));
         }
-        let first = self.given_up.iter().map(|(_, at)| *at).chain(self.retired).min_by_key(|(at, _)| *at);
+        let first =
+            self.abandoned_requests.iter().map(|(_, at)| *at).chain(self.retired).min_by_key(|(at, _)| *at);
         self.deadline.send_if_modified(|deadline| std::mem::replace(deadline, first) != first);
     }
 }
@@ -327,7 +328,7 @@ impl Drop for Assignment {
         let mut instances = self.pool.instances();
         let Some(instance) = instances.find(self.instance) else { return };
         instance.working_on -= 1;
-        instance.given_up.retain(|(number, _)| *number != self.number);
+        instance.abandoned_requests.retain(|(number, _)| *number != self.number);
         instance.settle();
         drop(instances);
         self.pool.freed.notify_one();
@@ -341,7 +342,7 @@ impl PendingResponse {
     }
 
     /// Whether the guest's call has returned.
-    pub(super) fn is_answered(&self) -> bool {
+    pub(super) fn has_returned(&self) -> bool {
         self.answered.load(Ordering::Acquire)
     }
 
@@ -361,7 +362,7 @@ impl PendingResponse {
         if let Ok(request) = (&mut self.over).await {
             return End::NotStarted(Box::new(request));
         }
-        if self.is_answered() {
+        if self.has_returned() {
             return End::NoResponse;
         }
         match self.ended.wait_for(Option::is_some).await.as_deref() {
@@ -375,7 +376,7 @@ impl PendingResponse {
 impl Drop for PendingResponse {
     fn drop(&mut self) {
         let is_complete = self.response == Some(ResponseEnd::Complete);
-        if self.is_answered() && self.response != Some(ResponseEnd::Abandoned) {
+        if self.has_returned() && self.response != Some(ResponseEnd::Abandoned) {
             return;
         }
         let mut instances = self.pool.instances();
@@ -384,13 +385,13 @@ impl Drop for PendingResponse {
             // It may be stuck, and gets no more requests.
             instance.jobs = None;
         }
-        if !self.is_answered() {
+        if !self.has_returned() {
             let (time, response) = match self.response {
                 _ if instance.working_on > 1 => (FINISH_TIME, self.response),
                 Some(end) => (end.grace(), Some(end)),
                 None => (Duration::ZERO, None),
             };
-            instance.given_up.push((self.number, (Instant::now() + time, response)));
+            instance.abandoned_requests.push((self.number, (Instant::now() + time, response)));
         }
         instance.settle();
     }
@@ -415,7 +416,7 @@ mod tests {
         let (pool, _asking, mut channels) = asked();
         drop(channels.jobs.recv().await);
         assert!(channels.deadline.borrow().is_none());
-        assert!(pool.leave(channels.id));
+        assert!(pool.retire_if_idle(channels.id));
         assert!(channels.deadline.borrow().is_some());
     }
 

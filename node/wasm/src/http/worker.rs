@@ -11,7 +11,7 @@ use wasmtime::component::Accessor;
 use wasmtime_wasi_http::p2::bindings::Proxy;
 use wasmtime_wasi_http::p3::bindings::Service;
 
-use super::call::{Linked, answer_alone, answer_beside_others};
+use super::call::{Linked, handle_p2, handle_p3};
 use super::reuse::{Job, Pool, Stop, WorkerChannels};
 use super::{FINISH_TIME, HttpContainer, ResponseEnd};
 use crate::failure::Failure;
@@ -98,17 +98,19 @@ impl Worker<'_> {
         match self.component {
             Linked::P2(linked) => {
                 let proxy = linked.instantiate_async(&mut *store).await?;
-                self.one_by_one(&proxy, store, jobs).await
+                self.serve_sequentially(&proxy, store, jobs).await
             }
             Linked::P3(linked) => {
                 let service = linked.instantiate_async(&mut *store).await?;
-                store.run_concurrent(async |guests| self.side_by_side(&service, guests, jobs).await).await?
+                store
+                    .run_concurrent(async |guests| self.serve_concurrently(&service, guests, jobs).await)
+                    .await?
             }
         }
     }
 
     /// A WASI 0.2 guest blocks inside its call, so it handles one request at a time.
-    async fn one_by_one(
+    async fn serve_sequentially(
         &self,
         proxy: &Proxy,
         store: &mut Store<Guest>,
@@ -116,7 +118,7 @@ impl Worker<'_> {
     ) -> wasmtime::Result<()> {
         while let Some(Job { request, sender, assignment, .. }) = self.next(jobs).await {
             self.started.increment();
-            if !answer_alone(proxy, store, request, sender).await? {
+            if !handle_p2(proxy, store, request, sender).await? {
                 self.pool.retire(self.id);
                 assignment.answered();
                 break;
@@ -127,7 +129,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    async fn side_by_side(
+    async fn serve_concurrently(
         &self,
         service: &Service,
         guests: &Accessor<Guest>,
@@ -168,7 +170,7 @@ impl Worker<'_> {
                 () = tokio::time::sleep(self.pool.reuse.idle) => {}
                 () = self.host.instances.wanted(self.instance) => {}
             }
-            if self.pool.leave(self.id) {
+            if self.pool.retire_if_idle(self.id) {
                 return None;
             }
         }
@@ -184,7 +186,7 @@ impl Worker<'_> {
 
 async fn call(service: &Service, guests: &Accessor<Guest>, job: Job) -> wasmtime::Result<()> {
     let Job { request, sender, assignment, gone } = job;
-    answer_beside_others(service, guests, request, sender, ()).await?;
+    handle_p3(service, guests, request, sender, ()).await?;
     assignment.answered();
     // The guest may still be writing the body, so the request counts until the caller drops the response.
     let _ = gone.await;

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_that_was_given_back_is_told_of_once() {
+    fn freed_memory_is_reported_once() {
         let meter = Meter::default();
         meter.memory.grow(300);
         meter.memory.grow(200);

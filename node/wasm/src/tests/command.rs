@@ -41,7 +41,7 @@ async fn environment_is_what_the_spec_gives() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trap_is_told_with_its_frames() {
+async fn a_trap_is_reported_with_its_frames() {
     let (code, reason, message, log) = run(&["trap"], |_| ()).await;
     assert_eq!((code, reason), (134, Reason::Error));
     let mut lines = message.lines();
@@ -52,7 +52,7 @@ async fn a_trap_is_told_with_its_frames() {
 
 /// Debug info locates a C program's division by zero.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trap_is_told_with_its_source_lines() {
+async fn a_trap_is_reported_with_its_source_lines() {
     let node = Node::new();
     let container = node.start("posix", |spec| spec.args = vec!["trap".into()]).await;
     let (code, reason, message) = end(&container).await;

@@ -58,8 +58,8 @@ async fn the_limit_is_on_cpu_time() {
     let limit = Duration::from_secs(1);
     let (waits, _directory) = node_with_compiler("sleep 2; exit 3", limit);
     assert!(matches!(prepare(waits.runtime.clone(), 1).await, PrepareError::CompilerFailed { .. }));
-    let (tells, _directory) = node_with_compiler("cat >/dev/null; ulimit -St >&2; exit 3", limit);
-    assert!(prepare(tells.runtime.clone(), 1).await.to_string().ends_with("exit status: 3, 1"));
+    let (reports_limit, _directory) = node_with_compiler("cat >/dev/null; ulimit -St >&2; exit 3", limit);
+    assert!(prepare(reports_limit.runtime.clone(), 1).await.to_string().ends_with("exit status: 3, 1"));
     let (computes, _directory) = node_with_compiler("ulimit -c 0; while :; do :; done", limit);
     assert!(matches!(prepare(computes.runtime.clone(), 1).await, PrepareError::TimedOut(_)));
 }

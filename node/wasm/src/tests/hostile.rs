@@ -95,7 +95,7 @@ fn never_interrupting() -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_caller_of_a_guest_that_lost_its_handles_is_told_why() {
+async fn the_caller_of_a_guest_that_lost_its_handles_gets_the_reason() {
     let node = never_interrupting();
     let container = node.start("unruly", |spec| spec.memory_limit_bytes = Some(16 << 20)).await;
     // Later requests run in the background, concurrently with the caller.

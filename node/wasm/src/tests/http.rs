@@ -20,19 +20,19 @@ async fn hello_answers_with_its_pod_and_path() {
 async fn the_guest_sees_the_request_as_it_came() {
     let node = Node::new();
     let container = node.start("unruly", |_| ()).await;
-    let told = |request| async { text(ask(&container, request).await.unwrap()).await };
+    let reply = |request| async { text(ask(&container, request).await.unwrap()).await };
 
     let mut with_header = request("/request?x", empty_body());
     with_header.headers_mut().insert("x-custom", "1".parse().unwrap());
     let expected = "Some(Scheme::Http) Some(\"web.ns\") /request?x\nx-custom: 1\n";
-    assert_eq!(told(with_header).await, expected);
+    assert_eq!(reply(with_header).await, expected);
 
     let absolute = Request::get("https://shop.example:8443/request").body(empty_body()).unwrap();
     let expected = "Some(Scheme::Https) Some(\"shop.example:8443\") /request\n";
-    assert_eq!(told(absolute).await, expected);
+    assert_eq!(reply(absolute).await, expected);
 
     let ancient = Request::get("/request").body(empty_body()).unwrap();
-    assert_eq!(told(ancient).await, "Some(Scheme::Http) Some(\"127.42.0.7\") /request\n");
+    assert_eq!(reply(ancient).await, "Some(Scheme::Http) Some(\"127.42.0.7\") /request\n");
 
     let broken = Request::get("/request").header("host", "a b").body(empty_body()).unwrap();
     assert_eq!(ask(&container, broken).await.unwrap().status(), 400);
@@ -42,8 +42,8 @@ async fn the_guest_sees_the_request_as_it_came() {
 async fn nothing_is_ambient() {
     let node = Node::new();
     let container = node.start("unruly", |_| ()).await;
-    let told = text(get(&container, "/ambient").await.unwrap()).await;
-    assert!(told.starts_with("[] [\"unruly\"] Err("), "{told}");
+    let reply = text(get(&container, "/ambient").await.unwrap()).await;
+    assert!(reply.starts_with("[] [\"unruly\"] Err("), "{reply}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,7 +93,7 @@ async fn a_finished_answer_has_a_known_length() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trap_fails_that_request_alone_and_is_told() {
+async fn a_trap_fails_that_request_alone_and_is_reported() {
     let node = Node::new();
     let container = node.start("unruly", |_| ()).await;
     let mut traps = container.traps();
@@ -179,12 +179,12 @@ async fn the_stack_and_what_the_host_holds_are_limited() {
         ("/host-memory?headers", "total size of fields exceeds limit"),
     ];
     for (path, expected) in cases {
-        let told = match get(&container, path).await {
+        let reply = match get(&container, path).await {
             Ok(response) => text(response).await,
             Err(CallError::Trap(message)) => message,
             Err(other) => panic!("{path}: {other}"),
         };
-        assert!(told.contains(expected), "{path}: {told}");
+        assert!(reply.contains(expected), "{path}: {reply}");
     }
     assert_eq!(get(&container, "/").await.unwrap().status(), 200);
 }
@@ -269,10 +269,10 @@ async fn instances_leave_nothing_for_those_after_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_may_be_filled_when_a_guest_first_looks_for_it() {
+async fn a_directory_may_be_filled_on_first_access() {
     let node = Node::new();
-    let (folder, times) = (tempfile::tempdir().unwrap(), Arc::new(AtomicU32::new(0)));
-    let (path, count) = (folder.path().join("token"), times.clone());
+    let (directory, times) = (tempfile::tempdir().unwrap(), Arc::new(AtomicU32::new(0)));
+    let (path, count) = (directory.path().join("token"), times.clone());
     let filling = LazyFill::new(move || {
         let (path, time) = (path.clone(), count.fetch_add(1, Ordering::Relaxed));
         let fill = async move { std::fs::write(path, "secret").map_err(|error| error.to_string()) };
@@ -280,7 +280,7 @@ async fn a_folder_may_be_filled_when_a_guest_first_looks_for_it() {
         Box::pin(async move { if time == 0 { Err("not yet".to_owned()) } else { fill.await } })
     });
     let mount = Mount {
-        host_path: folder.path().into(),
+        host_path: directory.path().into(),
         guest_path: "/late".into(),
         access: Access::ReadOnly,
         held: None,
@@ -327,13 +327,13 @@ async fn greeter_front_passes_on_what_back_says() {
         node.start("greeter", |spec| spec.env = env(&[("POD_NAME", "front-0"), ("BACKEND", "back")])).await;
     let unreachable = get(&front, "/you").await.unwrap();
     assert_eq!(unreachable.status(), 502);
-    let told = text(unreachable).await;
-    assert!(told.starts_with("front-0 cannot reach back: "), "{told}");
+    let reply = text(unreachable).await;
+    assert!(reply.starts_with("front-0 cannot reach back: "), "{reply}");
 
     let back = node.start("greeter", |spec| spec.env = env(&[("POD_NAME", "back-0")])).await;
     node.network.hosts.lock().unwrap().insert("back".into(), back.handler().unwrap());
-    let told = text(get(&front, "/you").await.unwrap()).await;
-    assert_eq!(told, "front-0 says: good day from back-0 for /you\n");
+    let reply = text(get(&front, "/you").await.unwrap()).await;
+    assert_eq!(reply, "front-0 says: good day from back-0 for /you\n");
 }
 
 /// With more tasks or wake-ups, Tokio would wake a second thread.
@@ -376,10 +376,10 @@ async fn outgoing_requests_go_through_the_network() {
     assert_eq!(fetch("/fetch?back.ns/x").await, "200 Ok(36) Hello from back-0! You asked for /x\n");
     let streaming = node.start("unruly", |_| ()).await;
     node.network.hosts.lock().unwrap().insert("stream.ns".into(), streaming.handler().unwrap());
-    let told = fetch("/fetch?stream.ns/large?300000").await;
-    assert!(told.starts_with("200 Ok(300000) x"), "{} bytes", told.len());
-    let told = fetch("/fetch?elsewhere.example/").await;
-    assert!(told.contains("NXDOMAIN"), "{told}");
+    let reply = fetch("/fetch?stream.ns/large?300000").await;
+    assert!(reply.starts_with("200 Ok(300000) x"), "{} bytes", reply.len());
+    let reply = fetch("/fetch?elsewhere.example/").await;
+    assert!(reply.contains("NXDOMAIN"), "{reply}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -388,8 +388,8 @@ async fn the_log_says_why_a_request_got_no_response() {
     let (front, back) = (node.start("unruly", |_| ()).await, Node::new());
     let failing = back.start("service3", |_| ()).await;
     node.network.hosts.lock().unwrap().insert("back.ns".into(), failing.handler().unwrap());
-    let told = text(get(&front, "/fetch?back.ns/fail").await.unwrap()).await;
-    assert!(told.starts_with("no response"), "{told}");
+    let reply = text(get(&front, "/fetch?back.ns/fail").await.unwrap()).await;
+    assert!(reply.starts_with("no response"), "{reply}");
     tokio::join!(front.stop(DEADLINE), failing.stop(DEADLINE));
     let (asked, answered) = (node.log().await, back.log().await);
     let with_cause = format!("no response from back.ns: {}", CallError::NoResponse);

@@ -6,10 +6,10 @@ use super::*;
 const OPEN_FILES: usize = 1600;
 
 /// A node, and a directory with a file `f` for its guests.
-fn node_with_folder(open_files: usize) -> (Node, tempfile::TempDir) {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("f"), "text").unwrap();
-    (Node::with(|config| config.open_files = open_files), folder)
+fn node_with_directory(open_files: usize) -> (Node, tempfile::TempDir) {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("f"), "text").unwrap();
+    (Node::with(|config| config.open_files = open_files), directory)
 }
 
 /// How many of `what` the container could open, and the response body that keeps them open.
@@ -21,8 +21,8 @@ async fn hoard(container: &Container, what: &str) -> (usize, Body) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_container_has_only_so_many_descriptors_whatever_it_opens() {
-    let (node, folder) = node_with_folder(OPEN_FILES);
-    let container = node.start("unruly", |spec| spec.mounts = vec![data(folder.path())]).await;
+    let (node, directory) = node_with_directory(OPEN_FILES);
+    let container = node.start("unruly", |spec| spec.mounts = vec![data(directory.path())]).await;
     let back = node.start("hello", |_| ()).await;
     node.network.hosts.lock().unwrap().insert("back.ns".into(), back.handler().unwrap());
     for what in ["files", "streams", "listings", "sockets", "requests"] {
@@ -39,8 +39,8 @@ async fn a_container_has_only_so_many_descriptors_whatever_it_opens() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_that_take_all_descriptors_they_get_leave_some_for_others() {
-    let (node, folder) = node_with_folder(OPEN_FILES);
-    let start = || node.start("unruly", |spec| spec.mounts = vec![data(folder.path())]);
+    let (node, directory) = node_with_directory(OPEN_FILES);
+    let start = || node.start("unruly", |spec| spec.mounts = vec![data(directory.path())]);
     let mut hoards = Vec::new();
     for _ in 0..3 {
         let container = start().await;
@@ -54,11 +54,11 @@ async fn containers_that_take_all_descriptors_they_get_leave_some_for_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_of_wasi_0_3_is_held_to_its_descriptors_and_keeps_no_thread_by_a_listing() {
     // More listings than the runtime has blocking threads.
-    let (node, folder) = node_with_folder(4 * OPEN_FILES);
+    let (node, directory) = node_with_directory(4 * OPEN_FILES);
     for number in 0..150 {
-        std::fs::create_dir(folder.path().join(number.to_string())).unwrap();
+        std::fs::create_dir(directory.path().join(number.to_string())).unwrap();
     }
-    let mounts = vec![data(folder.path())];
+    let mounts = vec![data(directory.path())];
     let container =
         node.start("command3", |spec| (spec.args, spec.mounts) = (vec!["files".into()], mounts)).await;
     assert_eq!(end(&container).await.0, 0);
@@ -69,7 +69,7 @@ async fn a_guest_of_wasi_0_3_is_held_to_its_descriptors_and_keeps_no_thread_by_a
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_socket_counts_for_as_long_as_a_stream_keeps_it_open() {
-    let (node, _folder) = node_with_folder(OPEN_FILES);
+    let (node, _directory) = node_with_directory(OPEN_FILES);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
     node.network.connections.lock().unwrap().insert(([127, 43, 0, 9], 80).into(), at);
@@ -84,12 +84,12 @@ async fn a_socket_counts_for_as_long_as_a_stream_keeps_it_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_of_many_names_is_listed_whole() {
-    let (node, folder) = node_with_folder(OPEN_FILES);
+async fn a_large_directory_is_listed_completely() {
+    let (node, directory) = node_with_directory(OPEN_FILES);
     for number in 1..1000 {
-        std::fs::write(folder.path().join(format!("file-{number}")), "").unwrap();
+        std::fs::write(directory.path().join(format!("file-{number}")), "").unwrap();
     }
-    let container = node.start("unruly", |spec| spec.mounts = vec![data(folder.path())]).await;
+    let container = node.start("unruly", |spec| spec.mounts = vec![data(directory.path())]).await;
     assert_eq!(text(get(&container, "/list?/data").await.unwrap()).await.matches('f').count(), 1000);
 }
 

@@ -187,13 +187,13 @@ async fn a_runtime_started_again_finds_the_compiled_code() {
     for (runtime, hits, misses) in [(&node.runtime, 0, 1), (&again, 1, 0)] {
         let mut registry = Registry::default();
         runtime.register_metrics(&mut registry);
-        let told = isopod_node_pod::metrics::text(&[&registry]).unwrap();
+        let metrics_text = isopod_node_pod::metrics::text(&[&registry]).unwrap();
         for line in [
             format!("isopod_runtime_code_cache_hits_total {hits}\n"),
             format!("isopod_runtime_code_cache_misses_total {misses}\n"),
             format!("isopod_runtime_compile_duration_seconds_count {misses}\n"),
         ] {
-            assert!(told.contains(&line), "{line} in {told}");
+            assert!(metrics_text.contains(&line), "{line} in {metrics_text}");
         }
     }
     let spec = ContainerSpec {

@@ -118,17 +118,17 @@ async fn a_service_of_wasi_0_3_reaches_the_names_of_the_cluster_alone() {
     let front = node.start("service3", |_| ()).await;
     let back = node.start("hello", |spec| spec.env = vec![("POD_NAME".into(), "back-0".into())]).await;
     node.network.hosts.lock().unwrap().insert("back.ns".into(), back.handler().unwrap());
-    let told = |path: &'static str| async { text(get(&front, path).await.unwrap()).await };
-    assert_eq!(told("/fetch?back.ns").await, "200 Hello from back-0! You asked for /x\n");
-    let elsewhere = told("/fetch?elsewhere.example").await;
+    let fetch = |path: &'static str| async { text(get(&front, path).await.unwrap()).await };
+    assert_eq!(fetch("/fetch?back.ns").await, "200 Hello from back-0! You asked for /x\n");
+    let elsewhere = fetch("/fetch?elsewhere.example").await;
     assert!(elsewhere.contains("NXDOMAIN"), "{elsewhere}");
     // A streaming body comes from a guest that must run concurrently with this one.
     node.network.hosts.lock().unwrap().insert("chain.ns".into(), front.handler().unwrap());
-    let chained = told("/fetch?chain.ns").await;
+    let chained = fetch("/fetch?chain.ns").await;
     assert_eq!(chained, "200 calm\n");
-    let found = told("/lookup?back.ns").await;
+    let found = fetch("/lookup?back.ns").await;
     assert!(found.contains("127, 43, 0, 9") && found.contains("127, 43, 0, 10"), "{found}");
-    let not_found = told("/lookup?localhost").await;
+    let not_found = fetch("/lookup?localhost").await;
     assert!(not_found.contains("NameUnresolvable"), "{not_found}");
 }
 
@@ -153,10 +153,10 @@ async fn a_command_of_wasi_0_3_runs_to_its_end() {
             })
             .await;
         let (ended, why, _) = end(&container).await;
-        let told = node.log().await;
-        let (said, failure) = told.split_once("isopod: the command failed").unwrap_or((&told, ""));
+        let output = node.log().await;
+        let (said, failure) = output.split_once("isopod: the command failed").unwrap_or((&output, ""));
         assert_eq!((ended, why, said), (*code, *reason, *log), "{args:?}");
-        assert_eq!(!failure.is_empty(), *code == 134, "{told}");
+        assert_eq!(!failure.is_empty(), *code == 134, "{output}");
     }
     let node = Node::new();
     let spinning = node.start("command3", |spec| spec.args = vec!["spin".into()]).await;
@@ -170,8 +170,8 @@ async fn configuration_is_what_the_pod_was_given() {
     let container = node
         .start("unruly", |spec| spec.config = vec![("b".into(), "2".into()), ("a".into(), "1".into())])
         .await;
-    let told = text(get(&container, "/config?b").await.unwrap()).await;
-    assert_eq!(told, "[(\"a\", \"1\"), (\"b\", \"2\")] Ok(Some(\"2\"))\n");
+    let output = text(get(&container, "/config?b").await.unwrap()).await;
+    assert_eq!(output, "[(\"a\", \"1\"), (\"b\", \"2\")] Ok(Some(\"2\"))\n");
     let without = node.start("unruly", |_| ()).await;
     assert_eq!(text(get(&without, "/config?b").await.unwrap()).await, "[] Ok(None)\n");
 }

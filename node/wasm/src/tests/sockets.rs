@@ -49,8 +49,8 @@ async fn connections_of_wasi_0_3_are_made_within_the_same_grants() {
     client.network.connections.lock().unwrap().insert(SocketAddr::from((SERVICE, port)), addr);
     let back = format!("back.ns:{port}");
     for guest in ["command3", "tool"] {
-        let told = say_by(&client, guest, &["ask", &back, "hello"]).await;
-        assert!(told.ends_with("hello\n"), "{told}");
+        let output = say_by(&client, guest, &["ask", &back, "hello"]).await;
+        assert!(output.ends_with("hello\n"), "{output}");
     }
     // It still listens although its handle was dropped.
     assert!(listener.listens());
@@ -58,14 +58,14 @@ async fn connections_of_wasi_0_3_are_made_within_the_same_grants() {
     until("the port is not free", || !listener.listens() && std::net::TcpListener::bind(addr).is_ok()).await;
 
     let node = Node::new();
-    let told = say_by(&node, "command3", &["ask", "127.0.0.5:22", "hello"]).await;
-    assert!(told.contains("not connected: ErrorCode::AccessDenied\n"), "{told}");
-    assert!(told.contains("isopod: failed to connect: egress to 127.0.0.5:22 is denied"), "{told}");
-    let told = say_by(&node, "command3", &["echo", "0.0.0.0:7000"]).await;
-    assert!(told.contains("not bound: ErrorCode::AccessDenied\n"), "{told}");
-    let told = say_by(&node, "command3", &["sockets"]).await;
-    assert!(told.contains("512 sockets, then "), "{told}");
-    assert!(told.contains("the container has 512 open"), "{told}");
+    let output = say_by(&node, "command3", &["ask", "127.0.0.5:22", "hello"]).await;
+    assert!(output.contains("not connected: ErrorCode::AccessDenied\n"), "{output}");
+    assert!(output.contains("isopod: failed to connect: egress to 127.0.0.5:22 is denied"), "{output}");
+    let output = say_by(&node, "command3", &["echo", "0.0.0.0:7000"]).await;
+    assert!(output.contains("not bound: ErrorCode::AccessDenied\n"), "{output}");
+    let output = say_by(&node, "command3", &["sockets"]).await;
+    assert!(output.contains("512 sockets, then "), "{output}");
+    assert!(output.contains("the container has 512 open"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -83,8 +83,8 @@ async fn datagrams_reach_who_takes_them_and_answers_seem_to_come_from_who_was_as
         until("it takes none", || local.takes_datagrams(addr)).await;
         there.network.connections.lock().unwrap().insert(SocketAddr::from((SERVICE, port)), addr);
         for _ in 0..3 {
-            let told = say_by(&there, client, &["tell", &format!("back.ns:{port}"), "hello"]).await;
-            assert!(told.ends_with("hello, hello\n"), "{told}");
+            let output = say_by(&there, client, &["tell", &format!("back.ns:{port}"), "hello"]).await;
+            assert!(output.ends_with("hello, hello\n"), "{output}");
         }
         taker.stop(Duration::ZERO).await;
         drop(taker);
@@ -137,8 +137,8 @@ async fn talk_while_a_second_pod_comes(fate: First) {
             leads().clear();
             next.send_to(b"two", client).await.unwrap();
         };
-        let (told, ()) = tokio::join!(say_by(&node, guest, &["talk", "back.ns:53"]), pods);
-        assert!(told.contains(&format!("[\"one\", \"two\"], then not sent: {denied}\n")), "{told}");
+        let (output, ()) = tokio::join!(say_by(&node, guest, &["talk", "back.ns:53"]), pods);
+        assert!(output.contains(&format!("[\"one\", \"two\"], then not sent: {denied}\n")), "{output}");
     }
 }
 
@@ -146,16 +146,16 @@ async fn talk_while_a_second_pod_comes(fate: First) {
 async fn datagrams_that_are_not_granted_are_denied_and_the_log_says_why() {
     for (guest, denied) in [("tool", "access-denied (error 1)"), ("command3", "ErrorCode::AccessDenied")] {
         let node = Node::new();
-        let told = say_by(&node, guest, &["tell", "127.0.0.5:53", "hello"]).await;
-        assert!(told.contains(&format!("not sent: {denied}\n")), "{told}");
+        let output = say_by(&node, guest, &["tell", "127.0.0.5:53", "hello"]).await;
+        assert!(output.contains(&format!("not sent: {denied}\n")), "{output}");
         assert!(
-            told.contains("isopod: failed to send a datagram: egress to 127.0.0.5:53 is denied"),
-            "{told}"
+            output.contains("isopod: failed to send a datagram: egress to 127.0.0.5:53 is denied"),
+            "{output}"
         );
-        let told = say_by(&node, guest, &["answer", "0.0.0.0:7000"]).await;
-        assert!(told.contains(&format!("not bound: {denied}\n")), "{told}");
+        let output = say_by(&node, guest, &["answer", "0.0.0.0:7000"]).await;
+        assert!(output.contains(&format!("not bound: {denied}\n")), "{output}");
         let why = "on the ports that its spec declares as containerPort of protocol UDP (none)";
-        assert!(told.contains(why), "{told}");
+        assert!(output.contains(why), "{output}");
     }
 }
 
@@ -173,13 +173,13 @@ async fn a_command_listens_on_its_declared_port_and_another_reaches_it() {
     until("it does not listen", || listener.listens()).await;
     client.network.connections.lock().unwrap().insert(SocketAddr::from((SERVICE, port)), addr);
     for _ in 0..3 {
-        let told = say(&client, &["ask", &format!("back.ns:{port}"), "hello"]).await;
-        assert!(told.ends_with("hello, hello\n"), "{told}");
+        let output = say(&client, &["ask", &format!("back.ns:{port}"), "hello"]).await;
+        assert!(output.ends_with("hello, hello\n"), "{output}");
     }
     // A connection to a closed port is refused, as on a real network.
     client.network.connections.lock().unwrap().insert(SocketAddr::from((SERVICE, 1)), (SERVICE, 1).into());
-    let told = say(&client, &["ask", "back.ns:1", "hello"]).await;
-    assert!(told.ends_with("not connected: connection-refused (error 14)\n"), "{told}");
+    let output = say(&client, &["ask", "back.ns:1", "hello"]).await;
+    assert!(output.ends_with("not connected: connection-refused (error 14)\n"), "{output}");
     // Stopping the container frees the port.
     listener.stop(Duration::ZERO).await;
     until("the port stays taken", || !listener.listens() && std::net::TcpListener::bind(addr).is_ok()).await;
@@ -190,14 +190,14 @@ async fn a_command_listens_on_its_declared_port_and_another_reaches_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_not_granted_is_denied_and_the_log_says_why() {
     let node = Node::new();
-    let told = say(&node, &["ask", "127.0.0.5:22", "hello"]).await;
-    assert!(told.contains("not connected: access-denied (error 1)\n"), "{told}");
-    assert!(told.contains("isopod: failed to connect: egress to 127.0.0.5:22 is denied"), "{told}");
-    let told = say(&node, &["echo", "0.0.0.0:7000"]).await;
-    assert!(told.contains("not listening: access-denied (error 1)\n"), "{told}");
+    let output = say(&node, &["ask", "127.0.0.5:22", "hello"]).await;
+    assert!(output.contains("not connected: access-denied (error 1)\n"), "{output}");
+    assert!(output.contains("isopod: failed to connect: egress to 127.0.0.5:22 is denied"), "{output}");
+    let output = say(&node, &["echo", "0.0.0.0:7000"]).await;
+    assert!(output.contains("not listening: access-denied (error 1)\n"), "{output}");
     let why = "isopod: listening on 0.0.0.0:7000 was denied: a container listens at its pod's address (127.42.0.7), \
                on the ports that its spec declares as containerPort (none)";
-    assert!(told.contains(why), "{told}");
+    assert!(output.contains(why), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

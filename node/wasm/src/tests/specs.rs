@@ -15,10 +15,10 @@ async fn node_with_back() -> (Node, Container) {
 /// Runs a guest with one writable and one read-only directory.
 async fn keeps_its_promises(guest: &str, more: &[&str], heading: &str) {
     let (node, _back) = node_with_back().await;
-    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    std::fs::write(folders[1].path().join("x"), "kept").unwrap();
+    let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    std::fs::write(directories[1].path().join("x"), "kept").unwrap();
     let mount = |index: usize, guest_path: &str, access| Mount {
-        host_path: folders[index].path().into(),
+        host_path: directories[index].path().into(),
         guest_path: guest_path.into(),
         access,
         held: None,
@@ -62,8 +62,8 @@ async fn wasi_0_3_is_as_specified() {
 async fn http_of_wasi_0_3_is_as_specified() {
     let (node, _back) = node_with_back().await;
     let service = node.start("service3", |_| ()).await;
-    let told = text(get(&service, "/conform?back.ns").await.unwrap()).await;
-    all_hold_and_are_listed(&told, "HTTP of WASI 0.3");
+    let reply = text(get(&service, "/conform?back.ns").await.unwrap()).await;
+    all_hold_and_are_listed(&reply, "HTTP of WASI 0.3");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -20,7 +20,7 @@ use crate::wasi::terminal::{self, Terminal, Then};
 /// Capacity of the input channel in chunks; clients wait when it is full.
 const WAITING: usize = 8;
 /// Maximum size of one chunk of client input.
-const PIECE_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 
 /// Whether a command has a standard input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl Input {
     }
 
     /// A sender to the guest's input, if it is open.
-    fn speak(&self) -> Option<mpsc::Sender<Bytes>> {
+    fn sender(&self) -> Option<mpsc::Sender<Bytes>> {
         let mut to_guest = lock(&self.to_guest);
         match self.standard.stdin {
             Stdin::Once => to_guest.take(),
@@ -137,12 +137,12 @@ impl Console {
             };
             Some((Ok(piece), tap))
         });
-        let speaks = self.input.as_ref().filter(|_| asked.stdin);
+        let writable = self.input.as_ref().filter(|_| asked.stdin);
         let keyboard = Keyboard {
-            to_guest: speaks.and_then(|input| input.speak()),
+            to_guest: writable.and_then(|input| input.sender()),
             terminal: on_terminal.then(Terminal::default),
             logs: self.logs.clone(),
-            interrupted: speaks.map(|input| input.interrupted.clone()).unwrap_or_default(),
+            interrupted: writable.map(|input| input.interrupted.clone()).unwrap_or_default(),
         };
         Program { output: output.boxed(), input: Box::new(keyboard), control: Box::new(Attached) }
     }
@@ -190,7 +190,7 @@ impl ClientInput for Keyboard {
     fn write(&mut self, mut bytes: Bytes) -> BoxFuture<'_, ()> {
         async move {
             while !bytes.is_empty() {
-                let piece = bytes.split_to(bytes.len().min(PIECE_BYTES));
+                let piece = bytes.split_to(bytes.len().min(CHUNK_BYTES));
                 match self.terminal {
                     Some(_) => self.press(&piece).await,
                     None => self.pass_on(piece).await,

@@ -22,14 +22,14 @@ pub(crate) fn compacting<'a, T, E, GuestError>(
     guest: &'a mut Guest,
     fields: Resource<FieldMap>,
     change: impl FnOnce(&mut WasiHttpCtxView<'a>, Resource<FieldMap>) -> Result<T, E>,
-    tell: fn(&mut WasiHttpCtxView<'a>, E) -> wasmtime::Result<GuestError>,
+    convert: fn(&mut WasiHttpCtxView<'a>, E) -> wasmtime::Result<GuestError>,
 ) -> wasmtime::Result<(Result<T, GuestError>,)> {
     let further = |fields: &FieldMap| fields.len() - fields.keys_len();
     let (mut http, same) = (guest.http(), Resource::<FieldMap>::new_borrow(fields.rep()));
     let before = further(http.table.get(&same)?);
     let changed = match change(&mut http, fields) {
         Ok(changed) => changed,
-        Err(error) => return Ok((Err(tell(&mut http, error)?),)),
+        Err(error) => return Ok((Err(convert(&mut http, error)?),)),
     };
     let fields = http.table.get_mut(&same)?;
     if further(fields) < before {

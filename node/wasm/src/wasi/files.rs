@@ -48,7 +48,7 @@ impl OpenFiles {
 
 /// Why a directory cannot be listed.
 enum Unlisted {
-    NoFolder,
+    NotDirectory,
     NoSlot,
 }
 
@@ -71,15 +71,15 @@ impl Guest {
 
     /// New handles of the container's mounted directories, with their guest paths.
     pub(crate) fn mounted_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
-        let mounted = self.files.mounted.insert(self.grants.open_folders()?);
+        let mounted = self.files.mounted.insert(self.grants.open_directories()?);
         let handle = |(mounted, mount): (&Mounted, &Mount)| {
             Ok((self.table.push(Descriptor::Dir(mounted.dir.clone()))?, mount.guest_path.clone()))
         };
         mounted.iter().zip(&self.grants.mounts).map(handle).collect()
     }
 
-    fn list(&mut self, folder: &Resource<Descriptor>) -> wasmtime::Result<Result<Listing, Unlisted>> {
-        let Descriptor::Dir(dir) = self.table.get(folder)? else { return Ok(Err(Unlisted::NoFolder)) };
+    fn list(&mut self, directory: &Resource<Descriptor>) -> wasmtime::Result<Result<Listing, Unlisted>> {
+        let Descriptor::Dir(dir) = self.table.get(directory)? else { return Ok(Err(Unlisted::NotDirectory)) };
         let dir = dir.dir.clone();
         Ok(self.slot().map(|slot| Listing::new(dir, slot)).ok_or(Unlisted::NoSlot))
     }
@@ -107,11 +107,11 @@ pub(crate) fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     })?;
     types.func_wrap(
         "[method]descriptor.read-directory",
-        |mut store, (folder,): (Resource<Descriptor>,)| {
+        |mut store, (directory,): (Resource<Descriptor>,)| {
             let guest = store.data_mut();
-            Ok((match guest.list(&folder)? {
+            Ok((match guest.list(&directory)? {
                 Ok(listing) => Ok(guest.table.push(listing)?),
-                Err(Unlisted::NoFolder) => Err(p2::ErrorCode::NotDirectory),
+                Err(Unlisted::NotDirectory) => Err(p2::ErrorCode::NotDirectory),
                 Err(Unlisted::NoSlot) => Err(p2::ErrorCode::Quota),
             },))
         },
@@ -120,15 +120,15 @@ pub(crate) fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     types.func_wrap_async(next, |mut store, (listing,): (Resource<Listing>,)| {
         Box::new(async move {
             let entry = store.data_mut().table.get_mut(&listing)?.next().await.transpose();
-            let told = |(name, kind)| p2::DirectoryEntry { name, type_: type_2(kind) };
-            Ok((entry.map(|entry| entry.map(told)).map_err(p2::ErrorCode::from),))
+            let convert = |(name, kind)| p2::DirectoryEntry { name, type_: type_2(kind) };
+            Ok((entry.map(|entry| entry.map(convert)).map_err(p2::ErrorCode::from),))
         })
     })
 }
 
 pub(crate) async fn open_2(
     guest: &mut Guest,
-    (folder, follow, path, how, flags): (
+    (directory, follow, path, how, flags): (
         Resource<Descriptor>,
         p2::PathFlags,
         String,
@@ -137,7 +137,7 @@ pub(crate) async fn open_2(
     ),
 ) -> wasmtime::Result<Result<Resource<Descriptor>, p2::ErrorCode>> {
     let Some(slot) = guest.slot() else { return Ok(Err(p2::ErrorCode::Quota)) };
-    match p2::HostDescriptor::open_at(&mut guest.filesystem(), folder, follow, path, how, flags).await {
+    match p2::HostDescriptor::open_at(&mut guest.filesystem(), directory, follow, path, how, flags).await {
         Ok(opened) => guest.keep_open(&opened, slot).map(|()| Ok(opened)),
         Err(error) => error.downcast().map(Err),
     }
@@ -163,23 +163,26 @@ pub(crate) fn add_preview_3(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     types.func_wrap_concurrent("[method]descriptor.open-at", |store, asked| {
         Box::pin(async move { Ok((open_3(store, asked).await?,)) })
     })?;
-    types.func_wrap("[method]descriptor.read-directory", |mut store, (folder,): (Resource<Descriptor>,)| {
-        let (end, ended) = oneshot::channel();
-        let listing = store.data_mut().list(&folder)?.map_err(|unlisted| match unlisted {
-            Unlisted::NoFolder => p3::ErrorCode::NotDirectory,
-            Unlisted::NoSlot => p3::ErrorCode::Quota,
-        });
-        let entries = StreamReader::new(&mut store, Entries { listing, end: Some(end) })?;
-        // A stream that the guest drops counts as successful.
-        let ended =
-            FutureReader::new(&mut store, async { wasmtime::error::Ok(ended.await.unwrap_or(Ok(()))) })?;
-        Ok(((entries, ended),))
-    })
+    types.func_wrap(
+        "[method]descriptor.read-directory",
+        |mut store, (directory,): (Resource<Descriptor>,)| {
+            let (end, ended) = oneshot::channel();
+            let listing = store.data_mut().list(&directory)?.map_err(|unlisted| match unlisted {
+                Unlisted::NotDirectory => p3::ErrorCode::NotDirectory,
+                Unlisted::NoSlot => p3::ErrorCode::Quota,
+            });
+            let entries = StreamReader::new(&mut store, Entries { listing, end: Some(end) })?;
+            // A stream that the guest drops counts as successful.
+            let ended =
+                FutureReader::new(&mut store, async { wasmtime::error::Ok(ended.await.unwrap_or(Ok(()))) })?;
+            Ok(((entries, ended),))
+        },
+    )
 }
 
 async fn open_3(
     store: &Accessor<Guest>,
-    (folder, follow, path, how, flags): (
+    (directory, follow, path, how, flags): (
         Resource<Descriptor>,
         p3::PathFlags,
         String,
@@ -192,7 +195,7 @@ async fn open_3(
     let Some(slot) = store.with(|mut guest| guest.get().slot()) else { return Ok(Err(p3::ErrorCode::Quota)) };
     let files = store.with_getter::<WasiFilesystem>(Guest::filesystem);
     match <WasiFilesystem as HostDescriptorWithStore<Guest>>::open_at(
-        &files, folder, follow, path, how, flags,
+        &files, directory, follow, path, how, flags,
     )
     .await
     {

@@ -135,7 +135,7 @@ pub(crate) struct Guest {
     counted_at: Instant,
     /// Handles revoked for exceeding the memory limit. They are dropped with the store, so that the caller sees the
     /// trap first.
-    forfeited: Option<ResourceTable>,
+    revoked: Option<ResourceTable>,
 }
 
 impl Guest {
@@ -162,7 +162,7 @@ impl Guest {
             http,
             outgoing,
             counted_at,
-            forfeited: None,
+            revoked: None,
         };
         let mut store = Store::new(engine, guest);
         store.limiter_async(|guest| &mut guest.memory);
@@ -184,7 +184,7 @@ impl Guest {
         self.files.sweep();
         let held = HostMemory::of(&mut self.table);
         self.counted_at = Instant::now();
-        if self.forfeited.is_some() || !self.memory.hold(held) {
+        if self.revoked.is_some() || !self.memory.hold(held) {
             wasmtime::bail!("{HOST_MEMORY_EXCEEDED}");
         }
         Ok(())
@@ -202,7 +202,7 @@ impl WasiHttpView for Guest {
         // The epoch thread may be late, and a guest can pass megabytes in a millisecond. This function cannot fail, so
         // it revokes the guest's handles, and the next call that needs one traps.
         if self.counted_at.elapsed() > UNCOUNTED && self.check_bounds().is_err() {
-            self.forfeited.get_or_insert(std::mem::take(&mut self.table));
+            self.revoked.get_or_insert(std::mem::take(&mut self.table));
             self.table.set_max_capacity(0);
         }
         WasiHttpCtxView { ctx: &mut self.http, table: &mut self.table, hooks: &mut self.outgoing }

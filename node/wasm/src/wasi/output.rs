@@ -100,13 +100,13 @@ impl Handle {
             let taken = self.writer().write(&self.rest);
             self.rest.advance(taken);
             if self.rest.is_empty() {
-                self.keep(Bytes::new());
+                self.set_pending(Bytes::new());
             }
         }
     }
 
     /// Replaces the pending write with `bytes`. Returns the pending bytes of all handles.
-    fn keep(&mut self, bytes: Bytes) -> usize {
+    fn set_pending(&mut self, bytes: Bytes) -> usize {
         let waiting = &self.shared.waiting_bytes;
         waiting.fetch_sub(self.kept_bytes, Ordering::Relaxed);
         (self.kept_bytes, self.rest) = (bytes.len(), bytes);
@@ -127,8 +127,8 @@ impl Pollable for Handle {
 
 impl OutputStream for Handle {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
-        if self.keep(bytes) > WAITING_BYTES_MAX {
-            self.keep(Bytes::new());
+        if self.set_pending(bytes) > WAITING_BYTES_MAX {
+            self.set_pending(Bytes::new());
             return Err(StreamError::trap("the write exceeds what check-write permitted"));
         }
         self.push();
@@ -149,7 +149,7 @@ impl OutputStream for Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         self.push();
-        self.keep(Bytes::new());
+        self.set_pending(Bytes::new());
     }
 }
 

@@ -101,11 +101,16 @@ impl Grants {
 
     /// The real destination of a datagram for `to` from a socket bound to `port`. `last` is the previous result, if the
     /// socket is connected.
-    fn leads(&self, port: u16, to: SocketAddr, last: Option<SocketAddr>) -> Result<SocketAddr, ErrorCode> {
+    fn destination(
+        &self,
+        port: u16,
+        to: SocketAddr,
+        last: Option<SocketAddr>,
+    ) -> Result<SocketAddr, ErrorCode> {
         let rules = &self.sockets().rules;
         // A client on this machine has an address that would otherwise mean the pod itself. Wasmtime reports invalid
         // addresses.
-        if is_nowhere(to) || rules.peers().wrote(to) {
+        if is_invalid_destination(to) || rules.peers().wrote(to) {
             return Ok(to);
         }
         let meant = rules.pod.meant(to);
@@ -114,7 +119,7 @@ impl Grants {
         }
         match self.outbound.datagram(&rules.pod, port, meant, last) {
             Ok(real) => {
-                rules.peers().sends(real, to);
+                rules.peers().record_sent(real, to);
                 Ok(real)
             }
             Err(error @ OutboundError::Denied { .. }) => {
@@ -128,7 +133,7 @@ impl Grants {
 }
 
 /// Whether `addr` is not a valid destination.
-fn is_nowhere(addr: SocketAddr) -> bool {
+fn is_invalid_destination(addr: SocketAddr) -> bool {
     !addr.is_ipv4() || addr.port() == 0 || addr.ip().is_unspecified() || addr.ip().is_multicast()
 }
 
@@ -194,12 +199,12 @@ impl Rules {
     /// Like [`Self::bound`], but logs a denial to the container's log.
     fn bind(&self, kind: Kind, wanted: SocketAddr) -> Result<SocketAddr, ErrorCode> {
         self.bound(kind, wanted).ok_or_else(|| {
-            self.say_not_bound(kind, wanted);
+            self.log_bind_denied(kind, wanted);
             ErrorCode::AccessDenied
         })
     }
 
-    fn say_not_bound(&self, kind: Kind, wanted: SocketAddr) {
+    fn log_bind_denied(&self, kind: Kind, wanted: SocketAddr) {
         let (protocol, declared): (_, Vec<String>) = match kind {
             Kind::Connections => ("", self.ports.iter().map(|port| port.addr().port().to_string()).collect()),
             Kind::Datagrams => (
@@ -219,7 +224,7 @@ impl Rules {
         let is_declared =
             self.bound(Kind::Connections, addr) == Some(addr) && self.port(addr.port()).is_some();
         if !is_declared {
-            self.say_not_bound(Kind::Connections, addr);
+            self.log_bind_denied(Kind::Connections, addr);
         }
         is_declared
     }
@@ -234,7 +239,7 @@ impl Rules {
             SocketAddrUse::UdpBind => self.bound(Kind::Datagrams, addr) == Some(addr),
             SocketAddrUse::UdpSend => self.peers().may_send(addr),
             SocketAddrUse::UdpReceive => {
-                self.peers().hears(addr);
+                self.peers().record_received(addr);
                 true
             }
         };
@@ -283,7 +288,7 @@ impl Guest {
     /// declared.
     fn takes_datagrams(&mut self, socket: u32, addr: SocketAddr) {
         let rules = &self.grants.sockets().rules;
-        rules.peers().hears(addr);
+        rules.peers().record_received(addr);
         let taking = rules.datagram_port(addr.port()).map(DatagramPort::taking_by_guest);
         if let Some(open) = self.open.get_mut(&socket) {
             open._taking = taking;
@@ -312,8 +317,8 @@ mod tests {
 
     #[test]
     fn a_container_is_bound_to_its_pods_address_and_declared_ports() {
-        let folder = tempfile::tempdir().unwrap();
-        let logs = Logs::new(folder.path().into());
+        let directory = tempfile::tempdir().unwrap();
+        let logs = Logs::new(directory.path().into());
         let pod_ref = PodRef { namespace: "ns".into(), name: "pod".into(), uid: "uid".into() };
         let addr = IpAddr::from([127, 42, 0, 7]);
         let rules = Rules {

@@ -20,7 +20,7 @@ use super::sections::{
 };
 
 /// The chunk size in bytes. A chunk takes tens of microseconds if every page faults.
-const PIECE: u32 = 64 << 10;
+const CHUNK: u32 = 64 << 10;
 /// The largest shift of code, in bytes, at which debug info is retained. At worst it then names the line of the next
 /// instruction or two.
 const BEHIND_MAX: usize = 8;
@@ -83,7 +83,7 @@ impl Bulk {
             Operator::MemoryInit { data_index, mem } => Self::Init { memory: mem, data: data_index },
             _ => return None,
         };
-        let is_small = matches!(before, Operator::I32Const { value } if value.cast_unsigned() <= PIECE);
+        let is_small = matches!(before, Operator::I32Const { value } if value.cast_unsigned() <= CHUNK);
         (!is_small).then_some(bulk)
     }
 
@@ -177,14 +177,14 @@ impl Replacement {
             // Copy backwards, so that an overlapping source is not overwritten.
             code.local_get(Self::TO).local_get(Self::FROM).i64_gt_u().if_(BlockType::Empty);
             code.loop_(BlockType::Empty);
-            Self::add(code, Self::LEFT, -i64::from(PIECE));
+            Self::add(code, Self::LEFT, -i64::from(CHUNK));
             self.apply(code, Part::Last);
             Self::is_much_left(code).br_if(0).end().br(1).end();
         }
         code.loop_(BlockType::Empty);
         self.apply(code, Part::First);
-        self.addresses().for_each(|(address, _)| Self::add(code, address, PIECE.into()));
-        Self::add(code, Self::LEFT, -i64::from(PIECE));
+        self.addresses().for_each(|(address, _)| Self::add(code, address, CHUNK.into()));
+        Self::add(code, Self::LEFT, -i64::from(CHUNK));
         Self::is_much_left(code).br_if(0).end().end();
         self.apply(code, Part::All);
         code.end();
@@ -201,7 +201,7 @@ impl Replacement {
     fn apply(&self, code: &mut InstructionSink<'_>, part: Part) {
         for (local, is_wide) in (Self::TO..).zip(self.widths) {
             match (part, local) {
-                (Part::First | Part::Last, Self::LEFT) => code.i64_const(PIECE.into()),
+                (Part::First | Part::Last, Self::LEFT) => code.i64_const(CHUNK.into()),
                 (Part::Last, _) => code.local_get(local).local_get(Self::LEFT).i64_add(),
                 _ => code.local_get(local),
             };
@@ -217,7 +217,7 @@ impl Replacement {
     }
 
     fn is_much_left<'a, 'b>(code: &'a mut InstructionSink<'b>) -> &'a mut InstructionSink<'b> {
-        code.local_get(Self::LEFT).i64_const(PIECE.into()).i64_gt_u()
+        code.local_get(Self::LEFT).i64_const(CHUNK.into()).i64_gt_u()
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct DirtyPages {
     /// The bytes of the pages that faulted during its time slices.
     touched: AtomicUsize,
     /// The bytes charged to the container so far.
-    told: AtomicUsize,
+    charged: AtomicUsize,
     /// Whether it is waiting for memory to grow.
     waits: AtomicBool,
 }
@@ -42,8 +42,8 @@ pub(super) struct Waiting<'a>(&'a DirtyPages);
 
 impl DirtyPages {
     pub(super) fn new(meter: Arc<Meter>, limit: usize) -> Self {
-        let [first, grown, touched, told] = [0; 4].map(AtomicUsize::new);
-        Self { meter, limit, first, grown, touched, told, waits: AtomicBool::new(false) }
+        let [first, grown, touched, charged] = [0; 4].map(AtomicUsize::new);
+        Self { meter, limit, first, grown, touched, charged, waits: AtomicBool::new(false) }
     }
 
     fn current_limit(&self) -> usize {
@@ -83,14 +83,14 @@ impl DirtyPages {
     /// Whether this is one of several instances that together have written most of the limit. The count only rises, so
     /// long-lived instances must be retired early.
     pub(super) fn should_retire(&self) -> bool {
-        let (own, all) = (self.told.load(Relaxed), self.meter.growth.written());
+        let (own, all) = (self.charged.load(Relaxed), self.meter.growth.written());
         0 < own && own < all && all > self.current_limit() / 4 * 3
     }
 
     /// Counts the instance as waiting until the guard is dropped.
     pub(super) fn waiting(&self) -> Waiting<'_> {
         self.waits.store(true, Relaxed);
-        self.meter.growth.stuck_written.fetch_add(self.told.load(Relaxed), SeqCst);
+        self.meter.growth.stuck_written.fetch_add(self.charged.load(Relaxed), SeqCst);
         Waiting(self)
     }
 
@@ -100,7 +100,7 @@ impl DirtyPages {
         let touched = self.touched.fetch_add(bytes, Relaxed) + bytes;
         let of_first = touched.saturating_sub(self.grown.load(Relaxed)).min(self.first.load(Relaxed));
         let counts = of_first.saturating_sub(OWN_BYTES);
-        let more = counts.saturating_sub(self.told.fetch_max(counts, Relaxed));
+        let more = counts.saturating_sub(self.charged.fetch_max(counts, Relaxed));
         // The time slice in which it started waiting is charged afterwards.
         if self.waits.load(Relaxed) {
             self.meter.growth.stuck_written.fetch_add(more, SeqCst);
@@ -111,14 +111,14 @@ impl DirtyPages {
 
 impl Drop for DirtyPages {
     fn drop(&mut self) {
-        self.meter.growth.forget_written(*self.told.get_mut());
+        self.meter.growth.forget_written(*self.charged.get_mut());
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         self.0.waits.store(false, Relaxed);
-        self.0.meter.growth.stuck_written.fetch_sub(self.0.told.load(Relaxed), SeqCst);
+        self.0.meter.growth.stuck_written.fetch_sub(self.0.charged.load(Relaxed), SeqCst);
     }
 }
 

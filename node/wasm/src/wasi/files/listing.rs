@@ -22,7 +22,7 @@ type Entry = io::Result<(String, FileType)>;
 pub(crate) struct Listing(BoxStream<'static, Entry>);
 
 struct Reader {
-    folder: Arc<File>,
+    directory: Arc<File>,
     /// The directory, reopened because each listing needs its own position.
     names: Option<Dir>,
     has_ended: bool,
@@ -30,8 +30,8 @@ struct Reader {
 }
 
 impl Listing {
-    pub(crate) fn new(folder: Arc<File>, slot: Slot) -> Self {
-        let reader = Reader { folder, names: None, has_ended: false, _slot: slot };
+    pub(crate) fn new(directory: Arc<File>, slot: Slot) -> Self {
+        let reader = Reader { directory, names: None, has_ended: false, _slot: slot };
         let batches = stream::unfold(reader, |mut reader| async {
             if reader.has_ended {
                 return None;
@@ -67,7 +67,7 @@ impl Reader {
             Some(names) => names,
             none => {
                 let how = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-                none.insert(Dir::new(rustix::fs::openat(&*self.folder, c".", how, Mode::empty())?)?)
+                none.insert(Dir::new(rustix::fs::openat(&*self.directory, c".", how, Mode::empty())?)?)
             }
         };
         while batch.len() < BATCH {
@@ -77,7 +77,7 @@ impl Reader {
             };
             match entry.file_name().to_str() {
                 Ok("." | "..") => {}
-                Ok(name) => batch.push(Ok((name.to_owned(), kind(&self.folder, &entry)))),
+                Ok(name) => batch.push(Ok((name.to_owned(), kind(&self.directory, &entry)))),
                 Err(_) => batch.push(Err(Errno::ILSEQ.into())),
             }
         }
@@ -86,9 +86,9 @@ impl Reader {
 }
 
 /// The entry's type. Some file systems omit it from directory entries.
-fn kind(folder: &File, entry: &DirEntry) -> FileType {
+fn kind(directory: &File, entry: &DirEntry) -> FileType {
     match entry.file_type() {
-        FileType::Unknown => rustix::fs::statat(folder, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
+        FileType::Unknown => rustix::fs::statat(directory, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
             .map_or(FileType::Unknown, |stat| FileType::from_raw_mode(stat.st_mode)),
         known => known,
     }

@@ -27,7 +27,7 @@ impl Grants {
     }
 
     /// Opens the mounts, in order. Fails if one cannot be opened.
-    pub(super) fn open_folders(&self) -> wasmtime::Result<Arc<[Mounted]>> {
+    pub(super) fn open_directories(&self) -> wasmtime::Result<Arc<[Mounted]>> {
         let mut shared = self.open_mounts.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(mounted) = shared.as_ref().and_then(Weak::upgrade) {
             return Ok(mounted);
@@ -44,12 +44,12 @@ impl Grants {
 
 fn open(mount: &Mount) -> wasmtime::Result<Dir> {
     let how = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let folder = rustix::fs::open(&mount.host_path, how, Mode::empty())
+    let directory = rustix::fs::open(&mount.host_path, how, Mode::empty())
         .with_context(|| format!("cannot open {}", mount.host_path.display()))?;
     let mode = match mount.access {
         Access::ReadOnly => OpenMode::READ,
         Access::ReadWrite => OpenMode::READ | OpenMode::WRITE,
     };
     // Operations on it must not block the calling thread.
-    Ok(Dir::new(folder.into(), permissions(mount.access), mode, false))
+    Ok(Dir::new(directory.into(), permissions(mount.access), mode, false))
 }

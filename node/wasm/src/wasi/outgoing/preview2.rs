@@ -22,7 +22,7 @@ use crate::wasi::guest::Guest;
 pub(crate) struct Awaited(MaybeDone<Sent>);
 
 /// The result of `get`: `None` while pending, and `Err(())` once the outcome has been taken.
-type Got = Option<Result<Result<Resource<HostIncomingResponse>, ErrorCode>, ()>>;
+type GetResult = Option<Result<Result<Resource<HostIncomingResponse>, ErrorCode>, ()>>;
 
 #[async_trait]
 impl Pollable for Awaited {
@@ -71,7 +71,7 @@ pub(crate) fn handle(
     Ok(Ok(guest.table.push(Awaited(MaybeDone::Future(sent)))?))
 }
 
-pub(crate) fn get(guest: &mut Guest, awaited: &Resource<Awaited>) -> wasmtime::Result<Got> {
+pub(crate) fn get(guest: &mut Guest, awaited: &Resource<Awaited>) -> wasmtime::Result<GetResult> {
     let http = guest.http();
     let Awaited(sent) = http.table.get_mut(awaited)?;
     if !sent.is_terminated() && (&mut *sent).now_or_never().is_none() {
@@ -90,13 +90,13 @@ pub(crate) fn get(guest: &mut Guest, awaited: &Resource<Awaited>) -> wasmtime::R
 /// Validates and converts a guest's request.
 fn as_http(made: HostOutgoingRequest) -> Result<Request<WasiBody>, ErrorCode> {
     let HostOutgoingRequest { method, scheme, authority, path_with_query, headers, body } = made;
-    if promised_bytes(&headers).ok_or(ErrorCode::HttpProtocolError)? > 0 && body.is_none() {
+    if content_length(&headers).ok_or(ErrorCode::HttpProtocolError)? > 0 && body.is_none() {
         return Err(ErrorCode::HttpRequestBodySize(Some(0)));
     }
     let method: Method = method.try_into().map_err(|_| ErrorCode::HttpRequestMethodInvalid)?;
     let host = authority.unwrap_or_default();
     let target = Uri::builder()
-        .scheme(spoken(scheme).ok_or(ErrorCode::HttpProtocolError)?)
+        .scheme(http_scheme(scheme).ok_or(ErrorCode::HttpProtocolError)?)
         .authority(host.as_str())
         .path_and_query(path_with_query.filter(|path| !path.is_empty()).unwrap_or_else(|| "/".into()));
     let target = target.build().map_err(|_| ErrorCode::HttpRequestUriInvalid)?;
@@ -106,7 +106,7 @@ fn as_http(made: HostOutgoingRequest) -> Result<Request<WasiBody>, ErrorCode> {
 }
 
 /// The declared body length: 0 without a `content-length`, `None` unless it is a single number (RFC 9110 §8.6).
-fn promised_bytes(headers: &HeaderMap) -> Option<u64> {
+fn content_length(headers: &HeaderMap) -> Option<u64> {
     let mut lengths = headers.get_all(CONTENT_LENGTH).iter();
     match (lengths.next(), lengths.next()) {
         (None, _) => Some(0),
@@ -116,7 +116,7 @@ fn promised_bytes(headers: &HeaderMap) -> Option<u64> {
 }
 
 /// `None` for schemes other than HTTP and HTTPS.
-fn spoken(scheme: Option<Scheme>) -> Option<uri::Scheme> {
+fn http_scheme(scheme: Option<Scheme>) -> Option<uri::Scheme> {
     match scheme {
         None => Some(DEFAULT_SCHEME),
         Some(Scheme::Http) => Some(uri::Scheme::HTTP),
@@ -144,7 +144,7 @@ mod tests {
         ];
         for (values, expected) in cases {
             let headers = values.iter().map(|value| (CONTENT_LENGTH, value.parse().unwrap())).collect();
-            assert_eq!(promised_bytes(&headers), expected, "{values:?}");
+            assert_eq!(content_length(&headers), expected, "{values:?}");
         }
     }
 }

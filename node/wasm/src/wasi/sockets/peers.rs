@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 
 /// Maximum number of tracked addresses. When it is reached, the older half is evicted.
-const KEPT: usize = 4096;
+const PEERS_MAX: usize = 4096;
 
 /// Maps the real addresses of peers to the addresses that the container sees.
 #[derive(Default)]
@@ -24,12 +24,12 @@ struct Peer {
 
 impl Peers {
     /// Records that the container sends to `shown`, which maps to `real`.
-    pub(super) fn sends(&mut self, real: SocketAddr, shown: SocketAddr) {
+    pub(super) fn record_sent(&mut self, real: SocketAddr, shown: SocketAddr) {
         self.note(real, |_| Peer { shown, wrote: false, noted: 0 });
     }
 
     /// Records a datagram from `real`.
-    pub(super) fn hears(&mut self, real: SocketAddr) {
+    pub(super) fn record_received(&mut self, real: SocketAddr) {
         self.note(real, |before| before.unwrap_or(Peer { shown: real, wrote: true, noted: 0 }));
     }
 
@@ -51,8 +51,8 @@ impl Peers {
     fn note(&mut self, real: SocketAddr, peer: impl FnOnce(Option<Peer>) -> Peer) {
         self.now += 1;
         let before = self.known.remove(&real);
-        if self.known.len() >= KEPT {
-            let since = self.now - KEPT as u64 / 2;
+        if self.known.len() >= PEERS_MAX {
+            let since = self.now - PEERS_MAX as u64 / 2;
             self.known.retain(|_, peer| peer.noted >= since);
         }
         self.known.insert(real, Peer { noted: self.now, ..peer(before) });
@@ -71,11 +71,11 @@ mod tests {
     fn who_wrote_may_be_answered_and_who_was_asked_keeps_its_name() {
         let mut peers = Peers::default();
         assert!(!peers.may_send(addr(1)));
-        peers.hears(addr(1));
+        peers.record_received(addr(1));
         assert!(peers.may_send(addr(1)) && peers.wrote(addr(1)));
         assert_eq!(peers.shown(addr(1)), addr(1));
-        peers.sends(addr(2), addr(53));
-        peers.hears(addr(2));
+        peers.record_sent(addr(2), addr(53));
+        peers.record_received(addr(2));
         assert!(peers.may_send(addr(2)) && !peers.wrote(addr(2)));
         assert_eq!(peers.shown(addr(2)), addr(53));
     }
@@ -83,14 +83,14 @@ mod tests {
     #[test]
     fn the_older_half_is_forgotten_when_there_are_too_many() {
         let mut peers = Peers::default();
-        peers.hears(addr(1));
-        for port in 2..=u16::try_from(KEPT).unwrap() {
-            peers.hears(addr(port));
+        peers.record_received(addr(1));
+        for port in 2..=u16::try_from(PEERS_MAX).unwrap() {
+            peers.record_received(addr(port));
         }
         // Another datagram refreshes the entry.
-        peers.hears(addr(1));
-        peers.hears(addr(60_000));
+        peers.record_received(addr(1));
+        peers.record_received(addr(60_000));
         assert!(peers.wrote(addr(1)) && peers.wrote(addr(60_000)) && !peers.wrote(addr(2)));
-        assert!(peers.known.len() <= KEPT / 2 + 1, "{}", peers.known.len());
+        assert!(peers.known.len() <= PEERS_MAX / 2 + 1, "{}", peers.known.len());
     }
 }

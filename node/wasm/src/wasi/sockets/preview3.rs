@@ -24,7 +24,7 @@ use wasmtime_wasi::sockets::{
     WasiSocketsView as _,
 };
 
-use super::{Kind, Open, Permit, SOCKETS, Sockets, again, context, is_nowhere, view};
+use super::{Kind, Open, Permit, SOCKETS, Sockets, again, context, is_invalid_destination, view};
 use crate::wasi::guest::Guest;
 
 impl Sockets {
@@ -92,7 +92,7 @@ impl Guest {
 
     /// Starts a connection and returns the address that the socket must connect to.
     fn dial3(&mut self, socket: &Resource<TcpSocket>, remote: SocketAddr) -> SocketResult<SocketAddr> {
-        if is_nowhere(remote) {
+        if is_invalid_destination(remote) {
             // Wasmtime reports this error itself.
             return Ok(remote);
         }
@@ -128,8 +128,8 @@ impl Guest {
     }
 
     async fn connect_udp3(&mut self, socket: Resource<UdpSocket>, remote: SocketAddr) -> SocketResult<()> {
-        let leads = self.leads3(&socket, remote, None)?;
-        HostUdpSocket::connect(&mut view(self), again(&socket), leads.into()).await?;
+        let destination = self.destination3(&socket, remote, None)?;
+        HostUdpSocket::connect(&mut view(self), again(&socket), destination.into()).await?;
         if let Some(open) = self.open.get_mut(&socket.rep()) {
             open.remote = Some(remote);
         }
@@ -138,7 +138,7 @@ impl Guest {
 
     /// The destination of a datagram. A connected socket needs none; it is reconnected if its remote address maps to a
     /// new endpoint.
-    fn aim3(
+    fn send_address3(
         &mut self,
         socket: &Resource<UdpSocket>,
         to: Option<SocketAddr>,
@@ -148,17 +148,17 @@ impl Guest {
             && let Ok(before) = HostUdpSocket::get_remote_address(&mut view(self), again(socket))
         {
             let before = SocketAddr::from(before);
-            let leads = self.leads3(socket, remote, Some(before))?;
-            if leads != before {
-                at_once(HostUdpSocket::connect(&mut view(self), again(socket), leads.into()))?;
+            let destination = self.destination3(socket, remote, Some(before))?;
+            if destination != before {
+                at_once(HostUdpSocket::connect(&mut view(self), again(socket), destination.into()))?;
             }
             return Ok(None);
         }
-        to.map(|to| self.leads3(socket, to, None)).transpose()
+        to.map(|to| self.destination3(socket, to, None)).transpose()
     }
 
     /// The real destination for `to`. Binds the socket first if necessary, as sending would.
-    fn leads3(
+    fn destination3(
         &mut self,
         socket: &Resource<UdpSocket>,
         to: SocketAddr,
@@ -169,7 +169,7 @@ impl Guest {
             at_once(HostUdpSocket::bind(&mut view(self), again(socket), own.into()))?;
         }
         let own = SocketAddr::from(HostUdpSocket::get_local_address(&mut view(self), again(socket))?);
-        Ok(self.grants.leads(own.port(), to, last)?)
+        Ok(self.grants.destination(own.port(), to, last)?)
     }
 }
 
@@ -194,7 +194,7 @@ async fn send(
     data: Vec<u8>,
     to: Option<SocketAddr>,
 ) -> SocketResult<()> {
-    let to = store.with(|mut guest| guest.get().aim3(&socket, to))?.map(IpSocketAddress::from);
+    let to = store.with(|mut guest| guest.get().send_address3(&socket, to))?.map(IpSocketAddress::from);
     let sockets = store.with_getter::<WasiSockets>(Guest::sockets);
     <WasiSockets as HostUdpSocketWithStore<Guest>>::send(&sockets, socket, data, to).await
 }
@@ -250,10 +250,10 @@ fn keeping(
     socket: u32,
     ended: FutureReader<Ended>,
 ) -> wasmtime::Result<FutureReader<Ended>> {
-    let (guest, told) = oneshot::channel();
+    let (guest, receiver) = oneshot::channel();
     let permit = store.data_mut().open3(socket).permit.clone();
     ended.pipe(&mut store, WithPermit { _permit: permit, guest: Some(guest) })?;
-    FutureReader::new(store, told)
+    FutureReader::new(store, receiver)
 }
 
 fn add_streams(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
@@ -268,7 +268,7 @@ fn add_streams(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                 guest.listens(socket.rep(), addr.into());
                 Ok(clients)
             });
-            told(guest, clients)
+            to_guest(guest, clients)
         })
     })?;
     type Sent = (Resource<TcpSocket>, StreamReader<u8>);
@@ -287,7 +287,7 @@ fn add_streams(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
 }
 
 /// Converts a result for the guest.
-fn told<T>(guest: &mut Guest, result: SocketResult<T>) -> wasmtime::Result<(Result<T, ErrorCode>,)> {
+fn to_guest<T>(guest: &mut Guest, result: SocketResult<T>) -> wasmtime::Result<(Result<T, ErrorCode>,)> {
     Ok((match result {
         Ok(value) => Ok(value),
         Err(error) => Err(types::Host::convert_error_code(&mut view(guest), error)?),
@@ -308,7 +308,7 @@ fn add_tcp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     types.func_wrap("[static]tcp-socket.create", |mut store, (family,): (IpAddressFamily,)| {
         let guest = store.data_mut();
         let created = guest.create_tcp3(family);
-        told(guest, created)
+        to_guest(guest, created)
     })?;
     type Addressed = (Resource<TcpSocket>, IpSocketAddress);
     types.func_wrap_async("[method]tcp-socket.bind", |mut store, (socket, addr): Addressed| {
@@ -318,13 +318,13 @@ fn add_tcp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                 Ok(addr) => HostTcpSocket::bind(&mut view(guest), socket, addr.into()).await,
                 Err(code) => Err(code.into()),
             };
-            told(guest, bound)
+            to_guest(guest, bound)
         })
     })?;
     types.func_wrap_concurrent("[method]tcp-socket.connect", |store, (socket, remote): Addressed| {
         Box::pin(async move {
             let connected = connect(store, socket, remote.into()).await;
-            store.with(|mut guest| told(guest.get(), connected))
+            store.with(|mut guest| to_guest(guest.get(), connected))
         })
     })?;
     types.func_wrap(
@@ -333,7 +333,7 @@ fn add_tcp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
             let guest = store.data_mut();
             let asked = guest.open.get(&socket.rep()).and_then(|open| open.remote);
             let remote = HostTcpSocket::get_remote_address(&mut view(guest), socket);
-            told(guest, remote.map(|relay| asked.map_or(relay, IpSocketAddress::from)))
+            to_guest(guest, remote.map(|relay| asked.map_or(relay, IpSocketAddress::from)))
         },
     )
 }
@@ -348,7 +348,7 @@ fn add_udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
         Box::new(async move {
             let guest = store.data_mut();
             let created = guest.create_udp3(family).await;
-            told(guest, created)
+            to_guest(guest, created)
         })
     })?;
     type Addressed = (Resource<UdpSocket>, IpSocketAddress);
@@ -356,21 +356,21 @@ fn add_udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
         Box::new(async move {
             let guest = store.data_mut();
             let bound = guest.bind_udp3(socket, addr.into()).await;
-            told(guest, bound)
+            to_guest(guest, bound)
         })
     })?;
     types.func_wrap_async("[method]udp-socket.connect", |mut store, (socket, remote): Addressed| {
         Box::new(async move {
             let guest = store.data_mut();
             let connected = guest.connect_udp3(socket, remote.into()).await;
-            told(guest, connected)
+            to_guest(guest, connected)
         })
     })?;
     type Sent = (Resource<UdpSocket>, Vec<u8>, Option<IpSocketAddress>);
     types.func_wrap_concurrent("[method]udp-socket.send", |store, (socket, data, to): Sent| {
         Box::pin(async move {
             let sent = send(store, socket, data, to.map(SocketAddr::from)).await;
-            store.with(|mut guest| told(guest.get(), sent))
+            store.with(|mut guest| to_guest(guest.get(), sent))
         })
     })?;
     types.func_wrap_concurrent(
@@ -378,7 +378,7 @@ fn add_udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
         |store, (socket,): (Resource<UdpSocket>,)| {
             Box::pin(async move {
                 let received = receive(store, socket).await;
-                store.with(|mut guest| told(guest.get(), received))
+                store.with(|mut guest| to_guest(guest.get(), received))
             })
         },
     )?;
@@ -388,7 +388,7 @@ fn add_udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
             let guest = store.data_mut();
             let asked = guest.open.get(&socket.rep()).and_then(|open| open.remote);
             let remote = HostUdpSocket::get_remote_address(&mut view(guest), socket);
-            told(guest, remote.map(|real| asked.map_or(real, IpSocketAddress::from)))
+            to_guest(guest, remote.map(|real| asked.map_or(real, IpSocketAddress::from)))
         },
     )
 }

@@ -10,7 +10,7 @@ use wasmtime_wasi::p2::bindings::sockets::tcp_create_socket;
 use wasmtime_wasi::p2::{Network, SocketError, SocketResult, TcpSocket};
 use wasmtime_wasi::sockets::WasiSocketsCtxView;
 
-use super::{Kind, Open, again, is_nowhere, view};
+use super::{Kind, Open, again, is_invalid_destination, view};
 use crate::wasi::guest::Guest;
 
 impl Guest {
@@ -40,7 +40,7 @@ impl Guest {
         network: Resource<Network>,
         remote: SocketAddr,
     ) -> SocketResult<()> {
-        if is_nowhere(remote) {
+        if is_invalid_destination(remote) {
             // Wasmtime reports this error itself.
             return view(self).start_connect(socket, network, remote.into());
         }
@@ -69,7 +69,7 @@ impl Guest {
 }
 
 /// Converts a result for the guest.
-pub(super) fn told<T>(
+pub(super) fn to_guest<T>(
     guest: &mut Guest,
     result: SocketResult<T>,
 ) -> wasmtime::Result<(Result<T, ErrorCode>,)> {
@@ -88,7 +88,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     create.func_wrap("create-tcp-socket", |mut store, (family,): (IpAddressFamily,)| {
         let guest = store.data_mut();
         let created = guest.create(family);
-        told(guest, created)
+        to_guest(guest, created)
     })?;
     let mut tcp = linker.instance(&format!("wasi:sockets/tcp@{WASI_VERSION}"))?;
     tcp.resource("tcp-socket", ResourceType::host::<TcpSocket>(), |mut store, rep| {
@@ -101,7 +101,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         Box::new(async move {
             let guest = store.data_mut();
             let bound = guest.bind(socket, network, addr.into()).await;
-            told(guest, bound)
+            to_guest(guest, bound)
         })
     })?;
     tcp.func_wrap_async(
@@ -110,14 +110,14 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
             Box::new(async move {
                 let guest = store.data_mut();
                 let started = guest.connect(socket, network, addr.into()).await;
-                told(guest, started)
+                to_guest(guest, started)
             })
         },
     )?;
     tcp.func_wrap("[method]tcp-socket.finish-listen", |mut store, (socket,): (Resource<TcpSocket>,)| {
         let guest = store.data_mut();
         let listening = guest.listen(socket);
-        told(guest, listening)
+        to_guest(guest, listening)
     })?;
     tcp.func_wrap("[method]tcp-socket.accept", |mut store, (socket,): (Resource<TcpSocket>,)| {
         let guest = store.data_mut();
@@ -127,13 +127,13 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
             guest.open.insert(accepted.0.rep(), Open::new(permit));
             Ok(accepted)
         });
-        told(guest, accepted)
+        to_guest(guest, accepted)
     })?;
     tcp.func_wrap("[method]tcp-socket.remote-address", |mut store, (socket,): (Resource<TcpSocket>,)| {
         let guest = store.data_mut();
         let asked = guest.open.get(&socket.rep()).and_then(|open| open.remote);
         // It fails unless there is a connection.
         let remote = view(guest).remote_address(socket);
-        told(guest, remote.map(|relay| asked.map_or(relay, IpSocketAddress::from)))
+        to_guest(guest, remote.map(|relay| asked.map_or(relay, IpSocketAddress::from)))
     })
 }

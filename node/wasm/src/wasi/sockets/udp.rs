@@ -13,7 +13,7 @@ use wasmtime_wasi::p2::bindings::sockets::udp_create_socket;
 use wasmtime_wasi::p2::{Network, SocketResult, UdpSocket};
 use wasmtime_wasi::sockets::WasiSocketsCtxView;
 
-use super::tcp::told;
+use super::tcp::to_guest;
 use super::{Kind, Open, again, view};
 use crate::wasi::guest::{Grants, Guest};
 
@@ -21,12 +21,12 @@ type Streams = (Resource<IncomingDatagramStream>, Resource<OutgoingDatagramStrea
 
 impl Open {
     /// The current real destination of a datagram for `to`, or for the socket's connected peer.
-    fn leads(&mut self, grants: &Grants, to: Option<SocketAddr>) -> SocketResult<Option<SocketAddr>> {
+    fn destination(&mut self, grants: &Grants, to: Option<SocketAddr>) -> SocketResult<Option<SocketAddr>> {
         let Some(to) = to.or(self.remote) else { return Ok(None) };
         if self.remote.is_some_and(|remote| grants.pod.meant(remote) != grants.pod.meant(to)) {
             return Err(ErrorCode::InvalidArgument.into());
         }
-        let real = grants.leads(self.port, to, self.behind)?;
+        let real = grants.destination(self.port, to, self.behind)?;
         if let Some(behind) = &mut self.behind {
             *behind = real;
         }
@@ -65,9 +65,13 @@ impl Guest {
         remote: Option<SocketAddr>,
     ) -> SocketResult<Streams> {
         let port = SocketAddr::from(view(self).local_address(again(&socket))?).port();
-        let leads = remote.map(|remote| self.grants.leads(port, remote, None)).transpose()?;
+        let destination = remote.map(|remote| self.grants.destination(port, remote, None)).transpose()?;
         let meant = remote.map(|remote| self.grants.pod.meant(remote));
-        let (direct, behind) = if leads == remote || leads == meant { (leads, None) } else { (None, leads) };
+        let (direct, behind) = if destination == remote || destination == meant {
+            (destination, None)
+        } else {
+            (None, destination)
+        };
         let streams = view(self).stream(again(&socket), direct.map(IpSocketAddress::from)).await?;
         if let Some(open) = self.open.get_mut(&socket.rep()) {
             (open.remote, open.port, open.behind) = (remote, port, behind);
@@ -85,7 +89,7 @@ impl Guest {
         let open = self.streams.get(&stream.rep()).and_then(|socket| self.open.get_mut(socket));
         let open = open.ok_or(ErrorCode::InvalidState)?;
         for index in 0..datagrams.len() {
-            match open.leads(&self.grants, datagrams[index].remote_address.map(SocketAddr::from)) {
+            match open.destination(&self.grants, datagrams[index].remote_address.map(SocketAddr::from)) {
                 Ok(addr) => datagrams[index].remote_address = addr.map(IpSocketAddress::from),
                 Err(error) if index == 0 => return Err(error),
                 // The earlier datagrams are sent; the guest gets this error when it retries.
@@ -125,7 +129,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         Box::new(async move {
             let guest = store.data_mut();
             let created = guest.create_udp(family).await;
-            told(guest, created)
+            to_guest(guest, created)
         })
     })?;
     let mut udp = linker.instance(&format!("wasi:sockets/udp@{WASI_VERSION}"))?;
@@ -139,7 +143,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         Box::new(async move {
             let guest = store.data_mut();
             let bound = guest.bind_udp(socket, network, addr.into()).await;
-            told(guest, bound)
+            to_guest(guest, bound)
         })
     })?;
     type Connected = (Resource<UdpSocket>, Option<IpSocketAddress>);
@@ -147,7 +151,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         Box::new(async move {
             let guest = store.data_mut();
             let streams = guest.stream(socket, remote.map(SocketAddr::from)).await;
-            told(guest, streams)
+            to_guest(guest, streams)
         })
     })?;
     udp.func_wrap("[method]udp-socket.remote-address", |mut store, (socket,): (Resource<UdpSocket>,)| {
@@ -156,18 +160,18 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
             Some(asked) => Ok(IpSocketAddress::from(asked)),
             None => view(guest).remote_address(socket),
         };
-        told(guest, remote)
+        to_guest(guest, remote)
     })?;
     type Received = (Resource<IncomingDatagramStream>, u64);
     udp.func_wrap("[method]incoming-datagram-stream.receive", |mut store, (stream, most): Received| {
         let guest = store.data_mut();
         let received = guest.receive(stream, most);
-        told(guest, received)
+        to_guest(guest, received)
     })?;
     type Sent = (Resource<OutgoingDatagramStream>, Vec<OutgoingDatagram>);
     udp.func_wrap("[method]outgoing-datagram-stream.send", |mut store, (stream, datagrams): Sent| {
         let guest = store.data_mut();
         let sent = guest.send(stream, datagrams);
-        told(guest, sent)
+        to_guest(guest, sent)
     })
 }

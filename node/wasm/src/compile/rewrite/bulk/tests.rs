@@ -10,7 +10,7 @@ use wasmtime::{Config, Engine, Instance, Store, Trap, UpdateDeadline, Val};
 use super::*;
 use crate::compile::precompile::precompile;
 
-const P: u64 = PIECE as u64;
+const P: u64 = CHUNK as u64;
 /// The size of each memory of [`module`], and of its data.
 const BYTES: u64 = 4 * P;
 
@@ -126,7 +126,7 @@ fn a_guest_can_be_interrupted_after_each_piece() {
 }
 
 /// How often a guest can be interrupted while it runs `code`, in which `$deep` calls the same function, 100 frames deep.
-fn looks_in(code: &str) -> u32 {
+fn checks_in(code: &str) -> u32 {
     let deeper = "(i32.sub (local.get 0) (i32.const 1))";
     let code = code.replace("$deep", &format!("(call 0 {deeper})"));
     let code = code.replace("$indirect", &format!("(call_indirect (param i32) {deeper} (i32.const 0))"));
@@ -145,7 +145,7 @@ const STORE: &str = "(i32.store (local.get 0) (local.get 0))";
 
 #[test]
 fn a_recursion_can_be_interrupted_while_it_unwinds_unless_that_is_quick() {
-    let entries = looks_in("$deep");
+    let entries = checks_in("$deep");
     let cases = [
         (format!("$deep {STORE}"), 100),
         (format!("$indirect {STORE}"), 100),
@@ -167,7 +167,7 @@ fn a_recursion_can_be_interrupted_while_it_unwinds_unless_that_is_quick() {
         (format!("{STORE} $deep (drop (local.get 0))"), 0),
     ];
     for (code, more) in cases {
-        assert_eq!(looks_in(&code) - entries, more, "{code}");
+        assert_eq!(checks_in(&code) - entries, more, "{code}");
     }
 }
 
@@ -175,16 +175,16 @@ fn a_recursion_can_be_interrupted_while_it_unwinds_unless_that_is_quick() {
 fn exception_handlers_can_be_interrupted() {
     let rethrow = "(if (i32.lt_u (local.get 0) (i32.const 100)) (then (throw 0)))";
     let code = format!("(block (try_table (catch_all 0) $deep) (loop)) {STORE} {rethrow}");
-    assert!(looks_in(&code) >= looks_in("$deep") + 100);
+    assert!(checks_in(&code) >= checks_in("$deep") + 100);
 }
 
 #[test]
 fn a_long_row_can_be_interrupted() {
-    let entries = looks_in("");
+    let entries = checks_in("");
     let passed_by = STORE.repeat(100) + "(if (i32.const 0) (then (loop)))";
-    assert!(looks_in(&passed_by.repeat(100)) >= entries + 4);
-    assert_eq!(looks_in(&"(drop (memory.grow (i32.const 0)))".repeat(10)), entries + 9);
-    assert_eq!(looks_in(&STORE.repeat(1000)), entries);
+    assert!(checks_in(&passed_by.repeat(100)) >= entries + 4);
+    assert_eq!(checks_in(&"(drop (memory.grow (i32.const 0)))".repeat(10)), entries + 9);
+    assert_eq!(checks_in(&STORE.repeat(1000)), entries);
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn what_is_known_to_be_small_stays_as_it_is() {
         );
         in_module(&wat::parse_str(text).expect("valid")).expect("it can be read").is_some()
     };
-    assert_eq!([PIECE.into(), i64::from(PIECE) + 1, -1].map(fill), [false, true, true]);
+    assert_eq!([CHUNK.into(), i64::from(CHUNK) + 1, -1].map(fill), [false, true, true]);
 }
 
 #[test]
