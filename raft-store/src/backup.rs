@@ -119,7 +119,7 @@ pub fn create_from(
         None => Machine::new(),
         Some(source) => {
             let disk: Arc<dyn Disk> = Arc::new(LocalDisk::open(source)?);
-            let read = |member| open::read_all_of_it(&Config { member, ..config.clone() }, procedure, &disk);
+            let read = |member| open::read_whole_log(&Config { member, ..config.clone() }, procedure, &disk);
             let state = match read(config.member) {
                 Err(OpenError::OtherMember { found, .. }) => read(found)?,
                 state => state?,
@@ -141,7 +141,7 @@ pub(crate) fn found(
     cluster: ClusterId,
     member: MemberId,
 ) -> Result<Saved, BackupError> {
-    let machine = machine.moved_on(REVISIONS_SKIPPED);
+    let machine = machine.skip_revisions(REVISIONS_SKIPPED);
     let meta = Meta { cluster, position: open::GENESIS, conf_state: only_voter(member) };
     snapshot_file::write(disk, &meta, &machine)?;
     Ok(Saved::of(&meta, &machine))
@@ -166,8 +166,8 @@ pub(crate) fn recover_on(
     cluster: ClusterId,
 ) -> Result<Saved, BackupError> {
     let nothing = || BackupError::Nothing { dir: config.dir.clone() };
-    let (position, machine) = open::read_all_of_it(config, None, &disk)?.ok_or_else(nothing)?;
-    let machine = machine.moved_on(REVISIONS_SKIPPED);
+    let (position, machine) = open::read_whole_log(config, None, &disk)?.ok_or_else(nothing)?;
+    let machine = machine.skip_revisions(REVISIONS_SKIPPED);
     let meta = Meta { cluster, position, conf_state: only_voter(config.member) };
     snapshot_file::write(&*disk, &meta, &machine)?;
     Ok(Saved::of(&meta, &machine))

@@ -33,9 +33,9 @@ const SLOW_SYNC: Duration = Duration::from_micros(400);
 const GATHER_PART: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(5);
 
-/// `CROWD` inputs in one round indicate a burst, which is assumed to last `CROWD_ROUNDS` rounds.
-const CROWD: usize = 4;
-const CROWD_ROUNDS: u32 = 4;
+/// `BURST_INPUTS` inputs in one round indicate a burst, which is assumed to last `BURST_ROUNDS` rounds.
+const BURST_INPUTS: usize = 4;
+const BURST_ROUNDS: u32 = 4;
 /// Capacity of the job queue; the member has only a few jobs of each kind.
 const JOBS_MAX: usize = 16;
 
@@ -44,7 +44,7 @@ pub struct Driver {
     member: Member,
     disk: Arc<dyn Disk>,
     transport: Arc<dyn Transport>,
-    beside: Vec<Work>,
+    tasks: Vec<Work>,
     shared: CloseOnDrop,
 }
 
@@ -74,14 +74,14 @@ impl Driver {
         disk: Arc<dyn Disk>,
         transport: Arc<dyn Transport>,
     ) -> Self {
-        Self { member, disk, transport, beside: Vec::new(), shared: CloseOnDrop(shared) }
+        Self { member, disk, transport, tasks: Vec::new(), shared: CloseOnDrop(shared) }
     }
 
     /// Adds a task that runs on the driver's thread and ends with it, such as the transport, which is fastest there. It
     /// is polled while the driver is not waiting for the disk, and must neither block nor compute for long.
     #[must_use]
     pub fn beside(mut self, work: impl Future<Output = ()> + Send + 'static) -> Self {
-        self.beside.push(Box::pin(work));
+        self.tasks.push(Box::pin(work));
         self
     }
 
@@ -91,7 +91,7 @@ impl Driver {
         let stop = StopOnDrop(self.shared.0.clone());
         let (ended, end) = oneshot::channel();
         let thread = std::thread::Builder::new().name("store-driver".to_owned());
-        let started = thread.spawn(move || self.live(ended));
+        let started = thread.spawn(move || self.run_thread(ended));
         started.map_err(|source| DriverError::Thread { source })?;
         tokio::pin!(end);
         tokio::select! {
@@ -105,8 +105,8 @@ impl Driver {
     }
 
     /// Sends the result only after the co-located tasks have ended, so that a restart can bind the same addresses.
-    fn live(mut self, ended: oneshot::Sender<Result<(), DriverError>>) {
-        let turns = Turns::start(std::mem::take(&mut self.beside));
+    fn run_thread(mut self, ended: oneshot::Sender<Result<(), DriverError>>) {
+        let turns = Turns::start(std::mem::take(&mut self.tasks));
         let outcome = turns.map_err(|source| DriverError::Thread { source }).and_then(|turns| {
             let outcome = self.drive(&turns);
             turns.end();
@@ -131,19 +131,20 @@ impl Driver {
         let shared = self.shared.0.clone();
         let clock = shared.clock();
         let mut inputs = Vec::new();
-        let mut crowded_for = 0_u32;
+        let mut burst_rounds_left = 0_u32;
         let mut ticked = Duration::ZERO;
         // The first round does the member's own startup work, without waiting for input.
         let mut wait = Duration::ZERO;
         while !self.member.is_stopping() || self.member.wants_more() {
             turns.until_filled(&shared.inbox, wait);
-            if crowded_for > 0 && !self.member.needs_ticks() {
+            if burst_rounds_left > 0 && !self.member.needs_ticks() {
                 // In a burst, the first writer wakes this thread, which would preempt the threads that prepare the next
                 // writes and sync a tiny batch. Let them run first. With peers, the round trip has the same effect.
                 std::thread::yield_now();
             }
             shared.inbox.take(&mut inputs);
-            crowded_for = if inputs.len() >= CROWD { CROWD_ROUNDS } else { crowded_for.saturating_sub(1) };
+            burst_rounds_left =
+                if inputs.len() >= BURST_INPUTS { BURST_ROUNDS } else { burst_rounds_left.saturating_sub(1) };
             let now = clock.elapsed();
             if inputs.is_empty() {
                 shared.history.expire(now);
@@ -157,7 +158,7 @@ impl Driver {
             let mut slowest = Duration::ZERO;
             self.send();
             while let Some(written) = unsynced {
-                turns.give();
+                turns.poll_tasks();
                 slowest = slowest.max(sync(&shared, &written)?);
                 unsynced = self.member.synced(&written)?;
                 // If more input is waiting, the remaining messages are sent with those of the next round.
@@ -165,13 +166,13 @@ impl Driver {
                     self.send();
                 }
             }
-            self.member.take_jobs().into_iter().try_for_each(|job| worker.give(job))?;
+            self.member.take_jobs().into_iter().try_for_each(|job| worker.submit(job))?;
             let answered = shared.counters.txns.load(Ordering::Relaxed) - answered;
             self.gather(answered, slowest, turns);
             wait = self.wait(ticked, clock.elapsed());
         }
         self.send();
-        turns.give();
+        turns.poll_tasks();
         Ok(())
     }
 
@@ -230,7 +231,7 @@ impl Worker {
     }
 
     /// Fails only when the worker has panicked.
-    fn give(&self, job: Job) -> Result<(), DriverError> {
+    fn submit(&self, job: Job) -> Result<(), DriverError> {
         self.jobs.send(job).map_err(|_| DriverError::Panicked)
     }
 

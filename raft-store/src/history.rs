@@ -68,7 +68,7 @@ pub(crate) struct History {
 #[must_use]
 pub(crate) struct Wake {
     touched: Vec<Arc<Notify>>,
-    _forgotten: (Snapshot, Vec<Kept>),
+    _forgotten: (Snapshot, Vec<StoredCommit>),
 }
 
 impl Wake {
@@ -84,7 +84,7 @@ pub(crate) struct Cursor {
     term: Option<u64>,
     position: Revision,
     /// The highest progress reported so far. Keeps it monotonic when the topic drops revisions.
-    told: AtomicU64,
+    reported: AtomicU64,
     changed: Arc<Notify>,
 }
 
@@ -124,7 +124,7 @@ pub(crate) struct Sizes {
 struct Inner {
     limits: Limits,
     floor: Revision,
-    commits: VecDeque<Kept>,
+    commits: VecDeque<StoredCommit>,
     events: usize,
     bytes: usize,
     topics: Topics,
@@ -135,7 +135,7 @@ struct Inner {
     jumped_to: Revision,
 }
 
-struct Kept {
+struct StoredCommit {
     at: Duration,
     bytes: usize,
     events: Box<[Arc<Event>]>,
@@ -228,7 +228,7 @@ impl History {
         let (topic, changed) = inner.topics.join(&range, term, latest);
         let from = if mutant::planted(Mutant::WatchFromPast) { from.min(latest) } else { from };
         let from = Revision(from.0 - u64::from(mutant::planted(Mutant::WatchRepeats)));
-        Ok(Cursor { topic, range, term, position: from, told: AtomicU64::new(0), changed })
+        Ok(Cursor { topic, range, term, position: from, reported: AtomicU64::new(0), changed })
     }
 
     pub(crate) fn unsubscribe(&self, cursor: &Cursor) {
@@ -241,7 +241,7 @@ impl History {
 
     pub(crate) fn progress(&self, cursor: &Cursor) -> Revision {
         let known = self.lock().progress(cursor);
-        Revision(cursor.told.fetch_max(known.0, Ordering::Relaxed).max(known.0))
+        Revision(cursor.reported.fetch_max(known.0, Ordering::Relaxed).max(known.0))
     }
 
     /// The state at `revision`: undoes changes from the nearest later cached state, and caches the result for the next
@@ -255,7 +255,7 @@ impl History {
             }
             state.revision = undo.last().map_or(revision, |event| Revision(event.revision.0 - 1));
             if state.revision == revision {
-                self.lock().keep(state.clone());
+                self.lock().cache_state(state.clone());
             }
         }
         Ok(state)
@@ -291,11 +291,11 @@ impl Inner {
         let bytes = commit.events.iter().map(|event| weight(event)).sum();
         self.events += commit.events.len();
         self.bytes += bytes;
-        self.commits.push_back(Kept { at: now, bytes, events: commit.events.into() });
+        self.commits.push_back(StoredCommit { at: now, bytes, events: commit.events.into() });
     }
 
     /// Evicts commits beyond the limits, except the newest: a watcher must have a chance to see it.
-    fn trim(&mut self, now: Duration) -> Vec<Kept> {
+    fn trim(&mut self, now: Duration) -> Vec<StoredCommit> {
         let mut forgotten = Vec::new();
         while self.commits.len() > 1 {
             let oldest = &self.commits[0];
@@ -421,7 +421,7 @@ impl Inner {
         Ok(events)
     }
 
-    fn keep(&mut self, state: Snapshot) {
+    fn cache_state(&mut self, state: Snapshot) {
         if state.revision >= self.floor && self.past.iter().all(|kept| kept.revision != state.revision) {
             if self.past.len() == PAST_STATES {
                 self.past.pop_front();

@@ -97,8 +97,8 @@ mod tests {
     use crate::state::Snapshot;
 
     /// Each byte of a value is a term.
-    fn bytes_of(_: &[u8], value: &[u8], say: &mut dyn FnMut(u64)) {
-        value.iter().for_each(|byte| say(u64::from(*byte)));
+    fn bytes_of(_: &[u8], value: &[u8], emit: &mut dyn FnMut(u64)) {
+        value.iter().for_each(|byte| emit(u64::from(*byte)));
     }
 
     fn found(state: &Snapshot, term: u8, range: &KeyRange) -> String {

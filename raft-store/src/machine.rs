@@ -53,7 +53,7 @@ impl Machine {
         let data_bytes = map.iter().map(|(key, entry)| size_of_pair(key, entry)).sum();
         let newest = map.values().map(|entry| entry.modified).max().unwrap_or(Revision::FIRST);
         let revision = if mutant::planted(Mutant::RevisionReused) { newest } else { revision };
-        let state_hash = count(&map);
+        let state_hash = compute_hash(&map);
         Self {
             map,
             revision,
@@ -89,7 +89,7 @@ impl Machine {
 
     /// The same entries at a much later revision, so that clients cannot confuse revisions of the old state with new
     /// ones. Tracked deletions are dropped.
-    pub(crate) fn moved_on(self, by: u64) -> Self {
+    pub(crate) fn skip_revisions(self, by: u64) -> Self {
         let by = if mutant::planted(Mutant::RevisionsGoOn) { 0 } else { by };
         Self::restore(self.map, Revision(self.revision.0 + by), imbl::Vector::new())
     }
@@ -100,7 +100,7 @@ impl Machine {
 
     /// Whether the entries still match the state hash. Scans all of them.
     pub(crate) fn is_sound(&self) -> bool {
-        count(&self.map) == self.state_hash || mutant::planted(Mutant::MemoryNotCounted)
+        compute_hash(&self.map) == self.state_hash || mutant::planted(Mutant::MemoryNotCounted)
     }
 
     pub(crate) fn snapshot(&self) -> Snapshot {
@@ -223,7 +223,7 @@ impl Machine {
     }
 }
 
-fn count(map: &Map) -> u64 {
+fn compute_hash(map: &Map) -> u64 {
     state_hash::of_all(map.iter().map(|(key, entry)| (key, &**entry)))
 }
 

@@ -63,7 +63,7 @@ const CAMPAIGN_TICKS: std::ops::Range<usize> = Timing::DEFAULT.campaign_ticks();
 const FIRST_RESPONSES: Duration = Duration::from_millis(600);
 /// From the second consecutive election on, the timeout doubles each time, at most this many times. Votes wait for a
 /// sync, so with slow disks no election would otherwise finish.
-const SLOWINGS_MAX: u64 = 3;
+const BACKOFF_DOUBLINGS_MAX: u64 = 3;
 
 /// Approximate maximum size of a message with entries; larger ones would delay the heartbeats behind them.
 const MESSAGE_BYTES: u64 = 256 << 10;
@@ -107,9 +107,9 @@ pub(crate) struct Member {
     /// Whether the directory is marked as not yet admitted.
     is_marked: bool,
     /// Whether this member was admitted during this run.
-    was_let_in: bool,
+    was_admitted: bool,
     /// Number of times that it has requested admission again.
-    begun_anew: u64,
+    rejoin_count: u64,
     /// When the last message from each member arrived.
     heard_at: BTreeMap<MemberId, Duration>,
     /// The last term with a known leader, and the ticks withheld from Raft since its last tick.
@@ -118,7 +118,7 @@ pub(crate) struct Member {
     /// When the term or its leader last changed.
     leadership_changed_at: Duration,
     /// Empty members that this one admitted as the leader, each with its run.
-    let_in: BTreeMap<MemberId, u64>,
+    admitted_runs: BTreeMap<MemberId, u64>,
     hashes: StateHashes,
     incoming: Option<Incoming>,
     outgoing_snapshots: Outgoing,
@@ -126,7 +126,7 @@ pub(crate) struct Member {
     refused_snapshots: Vec<MemberId>,
     outgoing: Vec<Envelope>,
     /// When `progress` was last published; `None` publishes it immediately.
-    told_progress_at: Option<Duration>,
+    progress_published_at: Option<Duration>,
     /// Set while the disk is full: the time of the next attempt.
     full_until: Option<Duration>,
     /// A Raft `Ready` that is waiting for disk space.
@@ -134,7 +134,7 @@ pub(crate) struct Member {
     /// Written and not known to be durable, in the order of the log.
     unsynced: VecDeque<Written>,
     /// Set on shutdown: the deadline for transferring leadership.
-    leave_by: Option<Duration>,
+    stop_deadline: Option<Duration>,
     /// The term in which this member transferred leadership in order to stop.
     handed_over_in: Option<u64>,
     /// When it last transferred leadership because of a full disk.
@@ -195,30 +195,30 @@ impl Member {
             reads: Reads::new(run),
             compaction: Compaction::new(meta.position.index, config.snapshot_after_bytes),
             run,
-            joining: if is_joining { Joining::Knocking(Duration::ZERO) } else { Joining::Joined },
+            joining: if is_joining { Joining::Requesting(Duration::ZERO) } else { Joining::Joined },
             heard_at: BTreeMap::new(),
             leadership_changed_at: Duration::ZERO,
             is_marked: is_joining,
-            was_let_in: false,
-            begun_anew: 0,
-            let_in: BTreeMap::new(),
+            was_admitted: false,
+            rejoin_count: 0,
+            admitted_runs: BTreeMap::new(),
             hashes: StateHashes::default(),
             incoming: None,
             outgoing_snapshots: Outgoing::default(),
             refused_snapshots: Vec::new(),
             outgoing: Vec::new(),
-            told_progress_at: None,
+            progress_published_at: None,
             full_until: None,
             unwritten: None,
             unsynced: VecDeque::new(),
-            leave_by: None,
+            stop_deadline: None,
             handed_over_in: None,
             moved_at: Duration::ZERO,
             ahead_since: None,
             opened_at: None,
             now: Duration::ZERO,
         };
-        member.count();
+        member.publish_counters();
         Ok(member)
     }
 
@@ -234,7 +234,7 @@ impl Member {
         self.check_membership()?;
         for input in inputs {
             match input {
-                Input::Propose(proposal) if self.leave_by.is_some() => {
+                Input::Propose(proposal) if self.stop_deadline.is_some() => {
                     proposal.answer(Err(ProposeError::Closed));
                 }
                 Input::Propose(proposal) => self.proposals.accept(proposal, now),
@@ -243,26 +243,26 @@ impl Member {
                 Input::Compact => self.compaction.request(),
                 Input::Task(task) => self.forwards.accept(task, now),
                 Input::Envelope { envelope, bytes } => {
-                    self.shared.letter_taken(bytes);
+                    self.shared.envelope_taken(bytes);
                     self.receive(envelope)?;
                 }
                 Input::Done(outcome) => self.job_done(outcome)?,
-                Input::Shutdown => self.leave(),
+                Input::Shutdown => self.begin_shutdown(),
             }
         }
         if self.unwritten.is_none() {
-            self.look_for_space()?;
+            self.retry_full_disk()?;
             if self.is_sole_voter() && self.node.raft.state != StateRole::Leader {
                 self.campaign()?;
             }
-            self.tend_outgoing();
-            self.tend_incoming();
-            self.turn_away_asks();
+            self.poll_outgoing_snapshots();
+            self.poll_incoming_snapshot();
+            self.reject_queued_requests();
             self.propose()?;
             self.forward();
-            self.ask_for_reads();
+            self.request_read_index();
             self.hand_over();
-            self.move_to_where_space_is();
+            self.transfer_if_disk_full();
         } else {
             self.refuse_when_full();
             self.reads.refuse_unapplied(now);
@@ -278,10 +278,10 @@ impl Member {
         if raft.leader_id != raft::INVALID_ID {
             self.led_term = raft.term;
         }
-        let slowings = raft.term.saturating_sub(self.led_term + 1).min(SLOWINGS_MAX);
+        let doublings = raft.term.saturating_sub(self.led_term + 1).min(BACKOFF_DOUBLINGS_MAX);
         self.held_ticks += 1;
         // Raft must not be touched while a `Ready` is waiting to be written.
-        if self.unwritten.is_none() && self.held_ticks >= 1 << slowings {
+        if self.unwritten.is_none() && self.held_ticks >= 1 << doublings {
             self.held_ticks = 0;
             let raft = &mut self.node.raft;
             // Postpones the quorum check, on which neither reads nor writes rely. The same counter ends a transfer.
@@ -311,7 +311,7 @@ impl Member {
     /// Messages for other members, to be sent before the caller syncs. A leader's messages may precede its own sync;
     /// messages that must wait for it are not included yet.
     pub(crate) fn take_messages(&mut self) -> Vec<Envelope> {
-        messaging::leave_out_repeated(&mut self.outgoing);
+        messaging::drop_redundant_appends(&mut self.outgoing);
         std::mem::take(&mut self.outgoing)
     }
 
@@ -386,9 +386,9 @@ impl Member {
         self.publish_lease();
         self.finish_joining();
         self.compare_hashes();
-        self.tell_progress();
+        self.publish_progress();
         self.plan_jobs();
-        self.count();
+        self.publish_counters();
         Ok(self.node.store().unsynced())
     }
 

@@ -232,7 +232,7 @@ pub(crate) fn holds_a_store(names: &[String]) -> bool {
 }
 
 /// The state after applying the whole log, committed or not; `None` if there is no state.
-pub(crate) fn read_all_of_it(
+pub(crate) fn read_whole_log(
     config: &Config,
     procedure: Option<Procedure>,
     disk: &Arc<dyn Disk>,

@@ -199,7 +199,7 @@ impl Shared {
     }
 
     /// Submits a task to the driver.
-    pub(crate) fn hand_in(&self, request: Request) -> Result<Answer<Reply, NoReply>, NoReply> {
+    pub(crate) fn submit_task(&self, request: Request) -> Result<Answer<Reply, NoReply>, NoReply> {
         let (reply, answer) = oneshot::channel();
         let task = Task { request, reply };
         self.inbox.push(Input::Task(task)).map_err(|_| NoReply::Closed)?;
@@ -328,7 +328,7 @@ impl Shared {
     }
 
     /// Records that a message was taken out of the inbox.
-    pub(crate) fn letter_taken(&self, bytes: usize) {
+    pub(crate) fn envelope_taken(&self, bytes: usize) {
         self.envelope_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
@@ -396,7 +396,7 @@ mod tests {
             let mut taken = Vec::new();
             shared.inbox.take(&mut taken);
             assert_eq!(taken.len(), count);
-            taken.iter().for_each(|_| shared.letter_taken(bytes));
+            taken.iter().for_each(|_| shared.envelope_taken(bytes));
         }
         assert_eq!(shared.take(beat(), 1), Ok(()));
     }

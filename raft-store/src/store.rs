@@ -252,7 +252,7 @@ impl Store {
     /// or promoting a voter is a successful no-op. A leader that is being removed transfers leadership first.
     pub async fn change_membership(&self, change: MembershipChange) -> Result<(), MembershipError> {
         let member = change.member();
-        match self.hand_in(Request::Change(change)).await {
+        match self.submit_task(Request::Change(change)).await {
             Ok(Reply::Done) => Ok(()),
             Ok(Reply::NotAMember) => Err(MembershipError::NotAMember { member }),
             Ok(Reply::IsAVoter) => Err(MembershipError::IsAVoter { member }),
@@ -267,7 +267,7 @@ impl Store {
 
     /// Transfers leadership to another voter; `None` selects the most up-to-date one. Returns the new leader.
     pub async fn transfer_leadership(&self, to: Option<MemberId>) -> Result<MemberId, TransferError> {
-        match self.hand_in(Request::Transfer(to)).await {
+        match self.submit_task(Request::Transfer(to)).await {
             Ok(Reply::Moving(to)) => Ok(to),
             Ok(Reply::NoOtherVoter) => Err(TransferError::NoOtherVoter),
             Ok(_) => {
@@ -292,8 +292,8 @@ impl Store {
         self.shared.copy()
     }
 
-    async fn hand_in(&self, request: Request) -> Result<Reply, NoReply> {
-        let answer = self.shared.hand_in(request)?;
+    async fn submit_task(&self, request: Request) -> Result<Reply, NoReply> {
+        let answer = self.shared.submit_task(request)?;
         answer.await.unwrap_or(Err(NoReply::Unknown))
     }
 

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_letter_comes_back_as_it_was() {
+    fn every_kind_of_message_round_trips() {
         for envelope in envelopes() {
             let bytes = encode(CLUSTER, &envelope).expect("it is one for others");
             assert_eq!(decode(CLUSTER, &bytes), Ok(envelope));
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_letter_of_another_cluster_or_a_damaged_one_is_refused() {
+    fn a_message_of_another_cluster_or_a_damaged_one_is_refused() {
         for envelope in envelopes() {
             let bytes = encode(CLUSTER, &envelope).expect("it is one for others");
             let other = ClusterId(12);

@@ -135,7 +135,7 @@ async fn a_member_recovers_with_all_that_is_in_its_log() {
 }
 
 #[test]
-fn there_is_nothing_to_recover_in_an_empty_folder() {
+fn there_is_nothing_to_recover_in_an_empty_directory() {
     let directory = tempfile::tempdir().expect("a temporary folder");
     let error = recover(&Config::new(directory.path())).expect_err("it is empty");
     assert!(matches!(error, BackupError::Nothing { .. }), "{error:?}");

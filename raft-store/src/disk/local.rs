@@ -13,7 +13,7 @@ use crate::error::OpenError;
 const LOCK_FILE: &str = "lock";
 
 /// Owner-only access, because the directory holds the cluster's secrets.
-const FOLDER_MODE: u32 = 0o700;
+const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 pub(crate) struct LocalDisk {
@@ -54,7 +54,7 @@ pub(crate) fn file_to_read(path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> 
 pub fn create_directory(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> =
         dir.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
-    DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(dir)?;
+    DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(dir)?;
     for made in missing {
         let parent = made.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
@@ -151,13 +151,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_folder_and_its_files_are_for_their_owner_alone() {
+    fn the_directory_and_its_files_are_owner_only() {
         let parent = tempfile::tempdir().expect("a temporary folder");
         let dir = parent.path().join("a/b");
         let disk = LocalDisk::open(&dir).expect("it can be made");
         disk.create("file").expect("it can be made");
         let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
-        assert_eq!(mode(&dir), FOLDER_MODE);
+        assert_eq!(mode(&dir), DIRECTORY_MODE);
         assert_eq!((mode(&dir.join("file")), mode(&dir.join(LOCK_FILE))), (FILE_MODE, FILE_MODE));
     }
 

@@ -76,10 +76,10 @@ async fn eventually(what: &str, mut check: impl AsyncFnMut() -> bool) {
 }
 
 /// For each of one writer's keys: the last number acknowledged and the last one attempted.
-type Known = BTreeMap<String, (u32, u32)>;
+type WriterHistory = BTreeMap<String, (u32, u32)>;
 
 /// Writes ascending numbers to five keys until something fails or it is done.
-async fn write_numbers(store: Store, writer: u32, from: u32, known: &mut Known) -> Revision {
+async fn write_numbers(store: Store, writer: u32, from: u32, known: &mut WriterHistory) -> Revision {
     let mut last = Revision::FIRST;
     for number in from..from + 60 {
         let key = format!("/{writer}/{}", number % 5);
@@ -97,7 +97,7 @@ async fn write_numbers(store: Store, writer: u32, from: u32, known: &mut Known) 
     last
 }
 
-fn check(store: &Store, known: &Known, acknowledged: Revision, what: &str) {
+fn check(store: &Store, known: &WriterHistory, acknowledged: Revision, what: &str) {
     let state = store.snapshot();
     assert!(state.revision() >= acknowledged, "{what}: revision {} of {acknowledged}", state.revision());
     for (key, (done, tried)) in known {
@@ -112,7 +112,7 @@ fn check(store: &Store, known: &Known, acknowledged: Revision, what: &str) {
 }
 
 /// One run of the store with three concurrent writers, until they finish or the disk fails.
-async fn live(disk: &MemoryDisk, from: u32, known: &mut [Known; 3]) -> Revision {
+async fn run_writers(disk: &MemoryDisk, from: u32, known: &mut [WriterHistory; 3]) -> Revision {
     // If the disk has already failed, the store does not open and nothing is acknowledged.
     let Ok(running) = Running::try_open(disk) else { return Revision::FIRST };
     let [first, second, third] = known;
@@ -130,14 +130,14 @@ async fn live(disk: &MemoryDisk, from: u32, known: &mut [Known; 3]) -> Revision 
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_wherever_the_process_is_killed() {
     let disk = MemoryDisk::default();
-    live(&disk, 1, &mut Default::default()).await;
+    run_writers(&disk, 1, &mut Default::default()).await;
     let changes = disk.changes();
     assert!(changes > 150, "too few places to be killed at: {changes}");
     for killed_at in 1..=changes {
         let disk = MemoryDisk::default();
         disk.set_faults(Faults { killed_at: Some(killed_at), ..Faults::default() });
-        let mut known: [Known; 3] = Default::default();
-        let mut acknowledged = live(&disk, 1, &mut known).await;
+        let mut known: [WriterHistory; 3] = Default::default();
+        let mut acknowledged = run_writers(&disk, 1, &mut known).await;
         let mut disk = disk.crashed(killed_at);
         for life in 1..3 {
             let what = format!("killed at {killed_at}, life {life}");
@@ -145,7 +145,7 @@ async fn no_acknowledged_write_is_lost_wherever_the_process_is_killed() {
             let (store, driver) = open(&disk).unwrap_or_else(|error| panic!("{what}: {error}"));
             check(&store, &merged, acknowledged, &what);
             drop((store, driver));
-            acknowledged = live(&disk, 100 * life, &mut known).await;
+            acknowledged = run_writers(&disk, 100 * life, &mut known).await;
             disk = disk.crashed(killed_at + 10_000);
         }
     }
@@ -244,9 +244,9 @@ async fn also_where_overwriting_needs_space_nothing_is_lost_when_there_is_none()
 }
 
 #[tokio::test]
-async fn a_damaged_folder_starts_nothing_and_stays_as_it_is() {
+async fn a_damaged_directory_starts_nothing_and_stays_as_it_is() {
     let disk = MemoryDisk::default();
-    live(&disk, 1, &mut Default::default()).await;
+    run_writers(&disk, 1, &mut Default::default()).await;
     let segment =
         disk.list().expect("listed").into_iter().find(|name| name.ends_with(".seg")).expect("there is one");
     disk.tamper(&segment, |bytes| bytes[700] ^= 1);

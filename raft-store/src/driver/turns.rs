@@ -17,7 +17,7 @@ use crate::inbox::Inbox;
 pub(super) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// About the shortest sleep that the kernel's timers provide.
-const NAP: Duration = Duration::from_micros(50);
+const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// The tasks on this thread.
 pub(super) struct Turns(Runtime);
@@ -35,7 +35,7 @@ impl Turns {
     }
 
     /// Polls every ready task, so that queued messages have been passed to the kernel on return.
-    pub(super) fn give(&self) {
+    pub(super) fn poll_tasks(&self) {
         self.0.block_on(tokio::task::yield_now());
     }
 
@@ -57,10 +57,10 @@ impl Turns {
     )]
     pub(super) fn gather<T>(&self, inbox: &Inbox<T>, more: usize, timeout: Duration) {
         let (begun, wanted) = (Instant::now(), inbox.len() + more);
-        self.give();
+        self.poll_tasks();
         while inbox.len() < wanted && begun.elapsed() < timeout {
-            thread::sleep(NAP);
-            self.give();
+            thread::sleep(POLL_INTERVAL);
+            self.poll_tasks();
         }
     }
 }

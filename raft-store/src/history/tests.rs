@@ -57,7 +57,7 @@ fn keys(read: Read) -> Vec<String> {
 
 #[test]
 fn a_watcher_of_a_term_sees_values_gain_and_lose_it_and_nothing_else() {
-    let machine = Machine::new().indexed(|_, value, say| say(value.len() as u64));
+    let machine = Machine::new().indexed(|_, value, emit| emit(value.len() as u64));
     let history = History::new(machine.snapshot(), WIDE);
     let from = machine.snapshot().revision;
     let mut source = Source { machine, history, now: Duration::ZERO };

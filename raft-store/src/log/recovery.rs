@@ -127,7 +127,8 @@ impl Recovered {
                 Ok(_) => return self.damaged(offset, "a frame is out of sequence"),
                 Err(why) => {
                     let segment = self.log.segments.back().expect("called after a segment was opened");
-                    match judge(bytes, offset, why, self.log.written + 1, segment.file.sector_bytes()) {
+                    match classify_end(bytes, offset, why, self.log.written + 1, segment.file.sector_bytes())
+                    {
                         End::Clean => {}
                         End::Torn if last => self.torn = true,
                         End::Torn => {
@@ -243,7 +244,7 @@ enum End {
 }
 
 /// Classifies the failure to read frame `sequence` at `offset`.
-fn judge(bytes: &[u8], offset: usize, why: Unreadable, sequence: u64, sector: usize) -> End {
+fn classify_end(bytes: &[u8], offset: usize, why: Unreadable, sequence: u64, sector: usize) -> End {
     let rest = &bytes[offset..];
     let Some(used) = rest.iter().rposition(|byte| *byte != 0) else {
         return End::Clean;

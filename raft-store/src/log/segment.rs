@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_format_is_told_from_damage() {
+    fn a_later_format_is_distinguished_from_damage() {
         let mut bytes = header().encode();
         bytes[8] = 9;
         let checksum = crc32c::crc32c(&bytes[..36]).to_le_bytes();

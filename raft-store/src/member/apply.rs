@@ -58,7 +58,7 @@ impl Member {
             EntryType::EntryConfChange => return Err(DriverError::UnknownEntry { index: entry.index }),
         }
         self.applied = position;
-        self.note_sum();
+        self.record_state_hash();
         Ok(())
     }
 

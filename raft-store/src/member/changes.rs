@@ -49,7 +49,7 @@ impl Member {
         if !settled || raft.lead_transferee.is_some() {
             return Some(Reply::NotNow);
         }
-        if let Some(reply) = self.object_to(change) {
+        if let Some(reply) = self.check_change(change) {
             return Some(reply);
         }
         if change == MembershipChange::Remove(self.id()) {
@@ -73,7 +73,7 @@ impl Member {
     }
 
     /// The immediate reply to a change that is redundant or not allowed.
-    fn object_to(&self, change: MembershipChange) -> Option<Reply> {
+    fn check_change(&self, change: MembershipChange) -> Option<Reply> {
         let member = change.member();
         let (is_voter, is_learner) = self.role_of(member);
         match change {
@@ -86,13 +86,13 @@ impl Member {
                 if behind > BEHIND_MAX || !self.has_answered(member) {
                     return Some(Reply::Behind(behind));
                 }
-                self.risk_of(change)
+                self.check_quorum_after(change)
             }
             MembershipChange::Remove(_) if !is_voter && !is_learner => Some(Reply::NotAMember),
             MembershipChange::Remove(_) if is_voter && self.conf_state.voters.len() == 1 => {
                 Some(Reply::LastVoter)
             }
-            MembershipChange::Remove(_) if is_voter => self.risk_of(change),
+            MembershipChange::Remove(_) if is_voter => self.check_quorum_after(change),
             MembershipChange::AddLearner(_) | MembershipChange::Remove(_) => None,
         }
     }
@@ -103,7 +103,7 @@ impl Member {
     }
 
     /// Rejects the change unless a majority of the resulting voters has responded recently.
-    pub(super) fn risk_of(&self, change: MembershipChange) -> Option<Reply> {
+    pub(super) fn check_quorum_after(&self, change: MembershipChange) -> Option<Reply> {
         let mut after = self.conf_state.clone();
         change.apply_to(&mut after);
         let answering = after.voters.iter().filter(|id| self.contact(**id) == Contact::Active).count();
@@ -199,7 +199,7 @@ impl Member {
         if !self.is_sole_voter() {
             self.shared.set_sole_voter(false);
         }
-        self.told_progress_at = None;
+        self.progress_published_at = None;
         let members = Members::of(&self.conf_state);
         self.shared.members.send_if_modified(|before| {
             let changed = *before != members;

@@ -85,7 +85,7 @@ impl Member {
     }
 
     /// Retries a full disk when that is due, even without writes: a member that reports a full disk may be sent none.
-    pub(super) fn look_for_space(&mut self) -> Result<(), DriverError> {
+    pub(super) fn retry_full_disk(&mut self) -> Result<(), DriverError> {
         if self.full_until.is_some_and(|until| self.now >= until) {
             self.has_room(self.node.store().segment_bytes() as usize)?;
         }

@@ -16,10 +16,10 @@ use crate::worker::Job;
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 
 /// Interval for recomputing the hash of the in-memory state.
-const COUNT_EVERY: Duration = Duration::from_secs(60);
+const VERIFY_EVERY: Duration = Duration::from_secs(60);
 
 /// Number of recent hashes retained: far more than a member can lag without needing a snapshot.
-const SUMS_MAX: usize = 4_096;
+const HASHES_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub(super) struct StateHashes {
@@ -45,7 +45,7 @@ impl StateHashes {
         if self.known.back().is_some_and(|(last, _)| last + 1 != index) {
             self.known.clear();
         }
-        if self.known.len() == SUMS_MAX {
+        if self.known.len() == HASHES_MAX {
             self.known.pop_front();
         }
         self.known.push_back((index, sum));
@@ -61,7 +61,7 @@ fn majority(hashes: &BTreeMap<MemberId, u64>, voters: &[u64]) -> Option<u64> {
 impl Member {
     /// Periodically requests the other members' hashes, and schedules the check of the in-memory state.
     pub(super) fn compare_hashes(&mut self) {
-        if self.now >= self.hashes.count_at + COUNT_EVERY {
+        if self.now >= self.hashes.count_at + VERIFY_EVERY {
             self.hashes.count_at = self.now;
             self.compaction.add(Job::Count { machine: Box::new(self.machine.clone()) });
         }
@@ -87,7 +87,7 @@ impl Member {
     }
 
     /// Records the hash after an entry was applied.
-    pub(super) fn note_sum(&mut self) {
+    pub(super) fn record_state_hash(&mut self) {
         let index = self.applied.index;
         self.hashes.note(index, self.machine.state_hash());
         if let Some((leader, _)) = self.hashes.awaited.take_if(|(_, awaited)| *awaited <= index) {
@@ -134,7 +134,7 @@ mod tests {
         let mut hashes = StateHashes::default();
         (5..5_000).for_each(|index| hashes.note(index, index * 10));
         assert_eq!(hashes.at(4_999), Some(49_990));
-        assert_eq!(hashes.at(5_000 - SUMS_MAX as u64), Some((5_000 - SUMS_MAX as u64) * 10));
+        assert_eq!(hashes.at(5_000 - HASHES_MAX as u64), Some((5_000 - HASHES_MAX as u64) * 10));
         assert_eq!((hashes.at(5), hashes.at(5_000)), (None, None));
         hashes.note(9_000, 1);
         assert_eq!((hashes.at(9_000), hashes.at(4_999)), (Some(1), None), "a jump begins anew");

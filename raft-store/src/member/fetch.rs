@@ -17,10 +17,10 @@ use crate::transport::message::{ControlMessage, SnapshotId};
 use crate::worker::Job;
 
 /// Timeout after which a chunk is requested again.
-const ASK_AGAIN: Duration = Duration::from_millis(300);
+const RESEND_AFTER: Duration = Duration::from_millis(300);
 
 /// The transfer is abandoned after the sender has been silent for this long.
-const GIVE_UP: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A snapshot that is being received.
 pub(super) struct Incoming {
@@ -44,7 +44,7 @@ enum Stage {
 
 impl Member {
     /// Handles the leader's snapshot offer.
-    pub(super) fn offered(&mut self, from: MemberId, snapshot: SnapshotId) {
+    pub(super) fn handle_offer(&mut self, from: MemberId, snapshot: SnapshotId) {
         let raft = &self.node.raft;
         if from.0 != raft.leader_id || raft.state != StateRole::Follower {
             return;
@@ -72,11 +72,11 @@ impl Member {
                 self.incoming = Some(Incoming { from, snapshot, stage, asked_at: now, heard_at: now });
             }
         }
-        self.want();
+        self.request_chunk();
     }
 
     /// Requests the next chunk.
-    fn want(&mut self) {
+    fn request_chunk(&mut self) {
         let now = self.now;
         let Some(Incoming { from, snapshot, stage: Stage::Receiving(have), asked_at, .. }) =
             &mut self.incoming
@@ -85,7 +85,7 @@ impl Member {
         };
         *asked_at = now;
         let (from, snapshot, offset) = (*from, *snapshot, *have);
-        self.post(from, ControlMessage::Want { snapshot, offset });
+        self.post(from, ControlMessage::ChunkRequest { snapshot, offset });
     }
 
     pub(super) fn received(&mut self, snapshot: SnapshotId, offset: u64, bytes: Bytes) {
@@ -111,7 +111,7 @@ impl Member {
         let Stage::Busy(have) = *stage else { return Ok(()) };
         if have < snapshot.bytes {
             *stage = Stage::Receiving(have);
-            self.want();
+            self.request_chunk();
         } else {
             self.compaction.add(Job::CheckReceived { terms: self.machine.terms() });
         }
@@ -141,12 +141,12 @@ impl Member {
     }
 
     /// Retries or abandons a stalled transfer, and passes a complete snapshot to Raft.
-    pub(super) fn tend_incoming(&mut self) {
+    pub(super) fn poll_incoming_snapshot(&mut self) {
         let now = self.now;
         let Some(incoming) = &self.incoming else { return };
         match &incoming.stage {
-            Stage::Receiving(_) if now >= incoming.heard_at + GIVE_UP => self.incoming = None,
-            Stage::Receiving(_) if now >= incoming.asked_at + ASK_AGAIN => self.want(),
+            Stage::Receiving(_) if now >= incoming.heard_at + IDLE_TIMEOUT => self.incoming = None,
+            Stage::Receiving(_) if now >= incoming.asked_at + RESEND_AFTER => self.request_chunk(),
             Stage::Whole(whole) => {
                 let (raft, meta) = (&self.node.raft, whole.0.clone());
                 if raft.state != StateRole::Follower || raft.leader_id == raft::INVALID_ID {

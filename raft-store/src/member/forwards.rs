@@ -13,7 +13,7 @@ use raft::StateRole;
 use raft::eraftpb::Entry;
 
 use super::Member;
-use super::proposals::{Batch, FATE_WAIT, LEADER_WAIT, Proposals, Waiting};
+use super::proposals::{Batch, LEADER_WAIT, OUTCOME_TIMEOUT, Proposals, Waiting};
 use super::requests::WINDOW;
 use crate::error::ProposeError;
 use crate::membership::MemberId;
@@ -23,13 +23,13 @@ use crate::transport::message::{ControlMessage, Origin, Reply, Request};
 use crate::wire::Reader;
 
 /// Timeout after which a request is resent with the same number.
-const ASK_AGAIN: Duration = Duration::from_millis(150);
+const RESEND_AFTER: Duration = Duration::from_millis(150);
 
 /// Delay before retrying a task that the leader could not perform yet.
-const TRY_AGAIN: Duration = Duration::from_millis(30);
+const RETRY_DELAY: Duration = Duration::from_millis(30);
 
 /// Timeout for the target of a transfer to become the leader.
-const TAKE_OVER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Forwards {
     me: MemberId,
@@ -54,10 +54,10 @@ struct Sent {
     term: u64,
     at: Duration,
     since: Duration,
-    what: What,
+    payload: Payload,
 }
 
-enum What {
+enum Payload {
     Writes { batch: Vec<Waiting>, data: Bytes },
     Task(Task),
 }
@@ -74,18 +74,18 @@ impl Forwards {
     /// The transactions of an entry, if this member forwarded them.
     pub(super) fn take_writes(&mut self, entry: &Entry) -> Option<Batch> {
         let number = self.number_of(entry)?;
-        match self.sent.remove(&number)?.what {
-            What::Writes { batch, .. } => Some(Batch::Own(batch)),
-            What::Task(_) => None,
+        match self.sent.remove(&number)?.payload {
+            Payload::Writes { batch, .. } => Some(Batch::Own(batch)),
+            Payload::Task(_) => None,
         }
     }
 
     /// The task behind a membership entry, if it is this member's.
     pub(super) fn take_task(&mut self, entry: &Entry) -> Option<Task> {
         let number = self.number_of(entry)?;
-        match self.sent.remove(&number)?.what {
-            What::Task(task) => Some(task),
-            What::Writes { .. } => None,
+        match self.sent.remove(&number)?.payload {
+            Payload::Task(task) => Some(task),
+            Payload::Writes { .. } => None,
         }
     }
 
@@ -139,11 +139,11 @@ impl Forwards {
 
 impl Sent {
     fn give_up(self) {
-        match self.what {
-            What::Writes { batch, .. } => {
+        match self.payload {
+            Payload::Writes { batch, .. } => {
                 batch.into_iter().for_each(|waiting| waiting.proposal.answer(Err(ProposeError::Unknown)))
             }
-            What::Task(task) => task.answer(Err(NoReply::Unknown)),
+            Payload::Task(task) => task.answer(Err(NoReply::Unknown)),
         }
     }
 }
@@ -157,15 +157,15 @@ impl Member {
             return;
         }
         self.watch_transfers();
-        self.ask_for_tasks();
+        self.forward_tasks();
         if !leads && leader.0 != raft::INVALID_ID {
-            self.ask_for_writes(leader);
-            self.ask_again(leader);
+            self.forward_writes(leader);
+            self.resend_requests(leader);
         }
         self.give_up_old();
     }
 
-    fn ask_for_writes(&mut self, leader: MemberId) {
+    fn forward_writes(&mut self, leader: MemberId) {
         let mut round = 0;
         while round < self.proposals.round_bytes() && !self.forwards.is_full() {
             let Some((batch, bytes)) = self.proposals.next_batch() else { break };
@@ -173,14 +173,18 @@ impl Member {
             let data = Bytes::from(Proposals::encode(&batch, bytes));
             let since = batch.first().map_or(self.now, |oldest| oldest.since);
             let origin = self.forwards.next_origin();
-            self.ask(leader, origin, Request::Write(data.clone()));
-            let sent =
-                Sent { term: self.node.raft.term, at: self.now, since, what: What::Writes { batch, data } };
+            self.send_request(leader, origin, Request::Write(data.clone()));
+            let sent = Sent {
+                term: self.node.raft.term,
+                at: self.now,
+                since,
+                payload: Payload::Writes { batch, data },
+            };
             self.forwards.sent.insert(origin.number, sent);
         }
     }
 
-    fn ask_for_tasks(&mut self) {
+    fn forward_tasks(&mut self) {
         let raft = &self.node.raft;
         let (term, leader, leads) = (raft.term, raft.leader_id, raft.state == StateRole::Leader);
         for _ in 0..self.forwards.tasks.len() {
@@ -191,67 +195,70 @@ impl Member {
                 self.forwards.tasks.push_back((TaskSince { task, since }, at));
             } else {
                 let (origin, request) = (self.forwards.next_origin(), task.request.clone());
-                let sent = Sent { term, at: self.now, since, what: What::Task(task) };
+                let sent = Sent { term, at: self.now, since, payload: Payload::Task(task) };
                 self.forwards.sent.insert(origin.number, sent);
                 if !leads {
-                    self.ask(MemberId(leader), origin, request);
+                    self.send_request(MemberId(leader), origin, request);
                 } else if let Some(reply) = self.decide(origin, &request) {
-                    self.told(origin, reply);
+                    self.handle_reply(origin, reply);
                 }
             }
         }
     }
 
-    fn ask(&mut self, leader: MemberId, origin: Origin, request: Request) {
+    fn send_request(&mut self, leader: MemberId, origin: Origin, request: Request) {
         let answered = self.forwards.answered().min(origin.number);
-        self.post(leader, ControlMessage::Ask { term: self.node.raft.term, origin, answered, request });
+        self.post(
+            leader,
+            ControlMessage::LeaderRequest { term: self.node.raft.term, origin, answered, request },
+        );
     }
 
     /// Resends requests that may have been lost. The leader of the same term detects duplicates.
-    fn ask_again(&mut self, leader: MemberId) {
+    fn resend_requests(&mut self, leader: MemberId) {
         let (term, now) = (self.node.raft.term, self.now);
         let Forwards { me, run, sent, .. } = &mut self.forwards;
         let mut again = Vec::new();
         for (number, sent) in sent.iter_mut() {
-            if sent.term == term && now >= sent.at + ASK_AGAIN {
+            if sent.term == term && now >= sent.at + RESEND_AFTER {
                 sent.at = now;
-                let request = match &sent.what {
-                    What::Writes { data, .. } => Request::Write(data.clone()),
-                    What::Task(task) => task.request.clone(),
+                let request = match &sent.payload {
+                    Payload::Writes { data, .. } => Request::Write(data.clone()),
+                    Payload::Task(task) => task.request.clone(),
                 };
                 again.push((Origin { member: *me, run: *run, number: *number }, request));
             }
         }
-        again.into_iter().for_each(|(origin, request)| self.ask(leader, origin, request));
+        again.into_iter().for_each(|(origin, request)| self.send_request(leader, origin, request));
     }
 
     pub(super) fn give_up_old(&mut self) {
         let now = self.now;
-        let old = |_: &u64, sent: &mut Sent| now > sent.since + FATE_WAIT;
+        let old = |_: &u64, sent: &mut Sent| now > sent.since + OUTCOME_TIMEOUT;
         let old: Vec<Sent> = self.forwards.sent.extract_if(.., old).map(|(_, sent)| sent).collect();
         old.into_iter().for_each(Sent::give_up);
     }
 
     /// Handles the leader's reply to one of this member's requests.
-    pub(super) fn told(&mut self, origin: Origin, reply: Reply) {
+    pub(super) fn handle_reply(&mut self, origin: Origin, reply: Reply) {
         if (origin.member, origin.run) != (self.forwards.me, self.forwards.run) {
             return;
         }
-        let Some(Sent { since, what, .. }) = self.forwards.sent.remove(&origin.number) else { return };
-        match (what, reply) {
-            (What::Writes { batch, .. }, Reply::DiskFull) => {
+        let Some(Sent { since, payload, .. }) = self.forwards.sent.remove(&origin.number) else { return };
+        match (payload, reply) {
+            (Payload::Writes { batch, .. }, Reply::DiskFull) => {
                 batch
                     .into_iter()
                     .for_each(|waiting| waiting.proposal.answer(Err(ProposeError::LeaderDiskFull)));
             }
-            (What::Writes { batch, .. }, _) => self.proposals.take_back(batch),
-            (What::Task(task), Reply::NotNow | Reply::DiskFull) => {
-                self.forwards.tasks.push_back((TaskSince { task, since }, self.now + TRY_AGAIN));
+            (Payload::Writes { batch, .. }, _) => self.proposals.requeue(batch),
+            (Payload::Task(task), Reply::NotNow | Reply::DiskFull) => {
+                self.forwards.tasks.push_back((TaskSince { task, since }, self.now + RETRY_DELAY));
             }
-            (What::Task(task), Reply::Moving(to)) => {
-                self.forwards.moving.push((TaskSince { task, since }, to, self.now + TAKE_OVER));
+            (Payload::Task(task), Reply::Moving(to)) => {
+                self.forwards.moving.push((TaskSince { task, since }, to, self.now + TRANSFER_TIMEOUT));
             }
-            (What::Task(task), reply) => task.answer(Ok(reply)),
+            (Payload::Task(task), reply) => task.answer(Ok(reply)),
         }
     }
 
@@ -271,10 +278,10 @@ impl Member {
         let term = term + u64::from(mutant::planted(Mutant::SupersededTooEarly));
         let old: Vec<Sent> =
             self.forwards.sent.extract_if(.., |_, sent| sent.term < term).map(|(_, sent)| sent).collect();
-        for Sent { since, what, .. } in old.into_iter().rev() {
-            match what {
-                What::Writes { batch, .. } => self.proposals.take_back(batch),
-                What::Task(task) => self.forwards.tasks.push_front((TaskSince { task, since }, self.now)),
+        for Sent { since, payload, .. } in old.into_iter().rev() {
+            match payload {
+                Payload::Writes { batch, .. } => self.proposals.requeue(batch),
+                Payload::Task(task) => self.forwards.tasks.push_front((TaskSince { task, since }, self.now)),
             }
         }
     }

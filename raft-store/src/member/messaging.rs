@@ -26,8 +26,8 @@ const AHEAD_FOR: Duration = Duration::from_secs(2);
 /// Drops an append that carries only the commit index if a later append to the same member follows: under load, that is
 /// half of all messages. Two are queued together only for a member whose responses Raft does not wait for, so none is
 /// missed.
-pub(super) fn leave_out_repeated(envelopes: &mut Vec<Envelope>) {
-    let mut told: Vec<u64> = Vec::new();
+pub(super) fn drop_redundant_appends(envelopes: &mut Vec<Envelope>) {
+    let mut seen_recipients: Vec<u64> = Vec::new();
     let mut at = envelopes.len();
     while at > 0 {
         at -= 1;
@@ -35,11 +35,11 @@ pub(super) fn leave_out_repeated(envelopes: &mut Vec<Envelope>) {
         if message.msg_type != MessageType::MsgAppend {
             continue;
         }
-        let repeated = told.contains(&message.to);
+        let repeated = seen_recipients.contains(&message.to);
         if repeated && message.entries.is_empty() {
             envelopes.remove(at);
         } else if !repeated {
-            told.push(message.to);
+            seen_recipients.push(message.to);
         }
     }
 }
@@ -58,28 +58,30 @@ impl Member {
                 Body::ControlMessage(ControlMessage::Admitted { run, term }) => {
                     self.admitted(from, run, term)
                 }
-                _ => self.knock(from),
+                _ => self.request_admission(from),
             }
             return Ok(());
         }
         match body {
             Body::Raft(message) => return self.receive_raft(from, message),
-            Body::ControlMessage(ControlMessage::Ask { term, origin, answered, request }) => {
-                self.answer_stranger(from);
-                self.asked(term, origin, answered, request);
+            Body::ControlMessage(ControlMessage::LeaderRequest { term, origin, answered, request }) => {
+                self.notify_non_member(from);
+                self.handle_request(term, origin, answered, request);
             }
-            Body::ControlMessage(ControlMessage::Tell { origin, reply }) => self.told(origin, reply),
+            Body::ControlMessage(ControlMessage::LeaderReply { origin, reply }) => {
+                self.handle_reply(origin, reply)
+            }
             Body::ControlMessage(ControlMessage::NotAMember { index }) => {
-                return self.told_not_a_member(index);
+                return self.handle_not_a_member(index);
             }
-            Body::ControlMessage(ControlMessage::Offer { snapshot }) => self.offered(from, snapshot),
-            Body::ControlMessage(ControlMessage::Want { snapshot, offset }) => {
-                self.wanted(from, snapshot, offset)
+            Body::ControlMessage(ControlMessage::Offer { snapshot }) => self.handle_offer(from, snapshot),
+            Body::ControlMessage(ControlMessage::ChunkRequest { snapshot, offset }) => {
+                self.handle_chunk_request(from, snapshot, offset)
             }
             Body::ControlMessage(ControlMessage::Chunk { snapshot, offset, bytes }) => {
                 self.received(snapshot, offset, bytes)
             }
-            Body::ControlMessage(ControlMessage::Joining { run }) => self.knocked(from, run),
+            Body::ControlMessage(ControlMessage::Joining { run }) => self.handle_admission_request(from, run),
             Body::ControlMessage(ControlMessage::Compare { index, .. }) => self.hash_requested(from, index),
             Body::ControlMessage(ControlMessage::Compared { index, sum }) => {
                 return self.compared(from, index, sum);
@@ -93,7 +95,7 @@ impl Member {
 
     fn receive_raft(&mut self, from: MemberId, message: Message) -> Result<(), DriverError> {
         if TAKES_PART.contains(&message.msg_type) {
-            self.answer_stranger(from);
+            self.notify_non_member(from);
         }
         let refused = self.must_not_vote(&message) || self.goes_first(&message);
         let answered = message.msg_type == MessageType::MsgReadIndex && self.answer_from_lease(&message);
@@ -119,7 +121,7 @@ impl Member {
             return Ok(false);
         }
         if self.now > *self.ahead_since.get_or_insert(self.now) + AHEAD_FOR {
-            return self.begin_anew();
+            return self.rejoin();
         }
         Ok(true)
     }
@@ -135,7 +137,7 @@ impl Member {
     }
 
     /// Notifies a sender that is not a member. It may have missed its removal, since it receives no more entries.
-    fn answer_stranger(&mut self, from: MemberId) {
+    fn notify_non_member(&mut self, from: MemberId) {
         let knows_members = !self.conf_state.voters.is_empty();
         if knows_members && !self.takes_part(from) {
             self.post(from, ControlMessage::NotAMember { index: self.applied.index });
@@ -144,7 +146,7 @@ impl Member {
 
     /// Trusts the notification only if the sender has applied more than this member: a new member may be ahead of
     /// members that have not applied its addition yet.
-    fn told_not_a_member(&mut self, index: u64) -> Result<(), DriverError> {
+    fn handle_not_a_member(&mut self, index: u64) -> Result<(), DriverError> {
         let member = self.id();
         if index > self.applied.index && self.takes_part(member) {
             return Err(DriverError::Removed { member });
@@ -212,7 +214,7 @@ mod tests {
             second.clone(),
             last.clone(),
         ];
-        leave_out_repeated(&mut envelopes);
+        drop_redundant_appends(&mut envelopes);
         assert_eq!(envelopes, [first, beat, second, last]);
     }
 }

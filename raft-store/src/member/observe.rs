@@ -45,11 +45,11 @@ impl Member {
             changed
         });
         if changed {
-            (self.leadership_changed_at, self.told_progress_at) = (self.now, None);
+            (self.leadership_changed_at, self.progress_published_at) = (self.now, None);
         }
     }
 
-    pub(super) fn count(&self) {
+    pub(super) fn publish_counters(&self) {
         let (counters, log) = (&self.shared.counters, self.node.store().sizes());
         counters.applied_index.store(self.applied.index, Ordering::Relaxed);
         counters.snapshot_index.store(self.compaction.snapshot_index(), Ordering::Relaxed);
@@ -59,9 +59,9 @@ impl Member {
     }
 
     /// Periodically publishes the members' progress.
-    pub(super) fn tell_progress(&mut self) {
-        if self.told_progress_at.is_none_or(|at| self.now >= at + PROGRESS_EVERY) {
-            self.told_progress_at = Some(self.now);
+    pub(super) fn publish_progress(&mut self) {
+        if self.progress_published_at.is_none_or(|at| self.now >= at + PROGRESS_EVERY) {
+            self.progress_published_at = Some(self.now);
             self.shared.progress.store(Arc::new(self.progress()));
         }
     }

@@ -23,7 +23,7 @@ const ROUND_ENTRIES: usize = 4;
 pub(super) const LEADER_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a proposal in the log may wait for its outcome before the caller gets an unknown result.
-pub(super) const FATE_WAIT: Duration = Duration::from_secs(10);
+pub(super) const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepted proposals that have no response yet.
 pub(super) struct Proposals {
@@ -60,7 +60,7 @@ impl Proposals {
     }
 
     /// Requeues proposals that were certainly not applied.
-    pub(super) fn take_back(&mut self, batch: Vec<Waiting>) {
+    pub(super) fn requeue(&mut self, batch: Vec<Waiting>) {
         batch.into_iter().rev().for_each(|waiting| self.waiting.push_front(waiting));
     }
 
@@ -84,7 +84,7 @@ impl Proposals {
             oldest.into_iter().for_each(|oldest| oldest.proposal.answer(Err(ProposeError::NoLeader)));
         }
         let old = |batch: &Batch| match batch {
-            Batch::Own(batch) => batch.first().is_some_and(|oldest| now > oldest.since + FATE_WAIT),
+            Batch::Own(batch) => batch.first().is_some_and(|oldest| now > oldest.since + OUTCOME_TIMEOUT),
             Batch::Foreign(_) => false,
         };
         for (_, batch) in self.pending.iter_mut().filter(|(_, batch)| old(batch)) {
@@ -128,7 +128,7 @@ impl Proposals {
                 replaced.extend(batch);
             }
         }
-        self.take_back(replaced);
+        self.requeue(replaced);
         found
     }
 
@@ -197,7 +197,7 @@ impl Member {
         let mut round = 0;
         while round < self.proposals.round_bytes() {
             let own = self.propose_own(round)?;
-            let foreign = self.propose_asked(round + own)?;
+            let foreign = self.propose_forwarded(round + own)?;
             if own + foreign == 0 {
                 break;
             }
@@ -214,7 +214,7 @@ impl Member {
         }
         let Some((batch, bytes)) = self.proposals.next_batch() else { return Ok(0) };
         if !self.has_room(round + bytes)? {
-            self.proposals.take_back(batch);
+            self.proposals.requeue(batch);
             self.refuse_when_full();
             return Ok(0);
         }
@@ -222,7 +222,7 @@ impl Member {
         match self.append(Vec::new(), data)? {
             Some(position) => self.proposals.pending.push_back((position, Batch::Own(batch))),
             None => {
-                self.proposals.take_back(batch);
+                self.proposals.requeue(batch);
                 return Ok(0);
             }
         }
@@ -230,18 +230,18 @@ impl Member {
     }
 
     /// Proposes the next forwarded batch; returns its size.
-    fn propose_asked(&mut self, round: usize) -> Result<usize, DriverError> {
+    fn propose_forwarded(&mut self, round: usize) -> Result<usize, DriverError> {
         let Some(ForwardedProposal { origin, txns, data }) = self.peer_requests.next() else { return Ok(0) };
         let bytes = data.len();
         if !self.has_room(round + bytes)? {
-            self.tell(origin, Reply::DiskFull);
+            self.send_reply(origin, Reply::DiskFull);
             return Ok(0);
         }
         let mut context = Vec::new();
         origin.put(&mut context);
         match self.append(context, data.into())? {
             Some(position) => self.proposals.pending.push_back((position, Batch::Foreign(txns))),
-            None => self.tell(origin, Reply::NotNow),
+            None => self.send_reply(origin, Reply::NotNow),
         }
         Ok(bytes)
     }

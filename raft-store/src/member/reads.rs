@@ -29,7 +29,7 @@ const TRANSFER: &[u8] = b"CampaignTransfer";
 
 /// Timeout after which another request is sent: the leader may be gone, or too new to respond. The earlier request
 /// stays open, because the leader may just be far away.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RESEND_AFTER: Duration = Duration::from_millis(200);
 
 /// How long a read waits for a leader to confirm it.
 const WAIT: Duration = Duration::from_secs(5);
@@ -37,10 +37,10 @@ const WAIT: Duration = Duration::from_secs(5);
 pub(super) struct Reads {
     /// Distinguishes this run's requests from an earlier run's, whose late responses must not count.
     run: u64,
-    asked_count: u64,
+    request_count: u64,
     waiting: Vec<Waiting>,
-    /// Oldest first; at most one per [`ASK_AGAIN`], each for at most [`WAIT`].
-    asked: VecDeque<ReadIndexRequest>,
+    /// Oldest first; at most one per [`RESEND_AFTER`], each for at most [`WAIT`].
+    in_flight: VecDeque<ReadIndexRequest>,
     /// Confirmed, and the index that must be applied.
     confirmed: VecDeque<(u64, Vec<Waiting>)>,
     lease: Option<Lease>,
@@ -72,9 +72,9 @@ impl Reads {
     pub(super) fn new(run: u64) -> Self {
         Self {
             run,
-            asked_count: 0,
+            request_count: 0,
             waiting: Vec::new(),
-            asked: VecDeque::new(),
+            in_flight: VecDeque::new(),
             confirmed: VecDeque::new(),
             lease: None,
             leaseless_term: 0,
@@ -86,28 +86,29 @@ impl Reads {
     }
 
     /// The context of the ReadIndex request to send now, if any.
-    fn ask(&mut self, now: Duration, led_term: Option<u64>) -> Option<Vec<u8>> {
-        let has_reads = !self.waiting.is_empty() || self.asked.iter().any(|asked| !asked.reads.is_empty());
-        (has_reads && self.may_ask(now)).then(|| self.next_question(now, led_term))
+    fn request_if_due(&mut self, now: Duration, led_term: Option<u64>) -> Option<Vec<u8>> {
+        let has_reads =
+            !self.waiting.is_empty() || self.in_flight.iter().any(|in_flight| !in_flight.reads.is_empty());
+        (has_reads && self.may_request(now)).then(|| self.next_request(now, led_term))
     }
 
-    fn may_ask(&self, now: Duration) -> bool {
-        self.asked.back().is_none_or(|last| now >= last.at + ASK_AGAIN)
+    fn may_request(&self, now: Duration) -> bool {
+        self.in_flight.back().is_none_or(|last| now >= last.at + RESEND_AFTER)
     }
 
     /// The context of a request that renews the lease, if that expires soon.
     fn renew(&mut self, now: Duration, led_term: Option<u64>) -> Option<Vec<u8>> {
         let lasts = self.lease.is_some_and(|lease| now + LEASE / 2 < lease.until);
-        (!lasts && self.may_ask(now)).then(|| self.next_question(now, led_term))
+        (!lasts && self.may_request(now)).then(|| self.next_request(now, led_term))
     }
 
-    fn next_question(&mut self, at: Duration, led_term: Option<u64>) -> Vec<u8> {
-        self.asked_count += 1;
+    fn next_request(&mut self, at: Duration, led_term: Option<u64>) -> Vec<u8> {
+        self.request_count += 1;
         let reads = std::mem::take(&mut self.waiting);
-        self.asked.push_back(ReadIndexRequest { number: self.asked_count, at, led_term, reads });
+        self.in_flight.push_back(ReadIndexRequest { number: self.request_count, at, led_term, reads });
         let mut context = Vec::with_capacity(16);
         context.put_u64_le(self.run);
-        context.put_u64_le(self.asked_count);
+        context.put_u64_le(self.request_count);
         context
     }
 
@@ -115,13 +116,13 @@ impl Reads {
     /// was sent.
     pub(super) fn confirm(&mut self, mut context: &[u8], index: u64) {
         let number = (context.len() == 16 && context.get_u64_le() == self.run).then(|| context.get_u64_le());
-        if let Some(position) = self.asked.iter().position(|asked| Some(asked.number) == number) {
-            let asked = &self.asked[position];
-            if let Some(term) = asked.led_term.filter(|term| *term != self.leaseless_term) {
+        if let Some(position) = self.in_flight.iter().position(|in_flight| Some(in_flight.number) == number) {
+            let in_flight = &self.in_flight[position];
+            if let Some(term) = in_flight.led_term.filter(|term| *term != self.leaseless_term) {
                 let times = if mutant::planted(Mutant::LeaseTooLong) { 10 } else { 1 };
-                self.lease = Some(Lease { term, until: asked.at + LEASE * times });
+                self.lease = Some(Lease { term, until: in_flight.at + LEASE * times });
             }
-            let reads = self.asked.drain(..=position).flat_map(|asked| asked.reads).collect();
+            let reads = self.in_flight.drain(..=position).flat_map(|in_flight| in_flight.reads).collect();
             self.confirmed.push_back((index, reads));
         }
     }
@@ -142,10 +143,11 @@ impl Reads {
     /// Fails unconfirmed reads that have timed out.
     pub(super) fn refuse_old(&mut self, now: Duration) {
         let old = |read: &mut Waiting| now > read.since + WAIT;
-        for list in self.asked.iter_mut().map(|asked| &mut asked.reads).chain([&mut self.waiting]) {
+        for list in self.in_flight.iter_mut().map(|in_flight| &mut in_flight.reads).chain([&mut self.waiting])
+        {
             list.extract_if(.., old).for_each(|read| read.request.answer(Err(ReadError::NoLeader)));
         }
-        self.asked.retain(|asked| now <= asked.at + WAIT);
+        self.in_flight.retain(|in_flight| now <= in_flight.at + WAIT);
     }
 
     /// Fails confirmed reads that have timed out, on a member that cannot apply their index.
@@ -157,9 +159,9 @@ impl Reads {
     }
 
     pub(super) fn refuse(&mut self, error: &ReadError) {
-        let asked = self.asked.drain(..).flat_map(|asked| asked.reads);
+        let in_flight = self.in_flight.drain(..).flat_map(|in_flight| in_flight.reads);
         let confirmed = self.confirmed.drain(..).flat_map(|(_, reads)| reads);
-        let all = self.waiting.drain(..).chain(asked).chain(confirmed);
+        let all = self.waiting.drain(..).chain(in_flight).chain(confirmed);
         all.for_each(|read| read.request.answer(Err(error.clone())));
     }
 }
@@ -179,7 +181,7 @@ impl Member {
     }
 
     /// Sends a ReadIndex request for the waiting reads, if there is a leader.
-    pub(super) fn ask_for_reads(&mut self) {
+    pub(super) fn request_read_index(&mut self) {
         let raft = &self.node.raft;
         let leads = raft.state == StateRole::Leader;
         let led_term = leads.then_some(raft.term);
@@ -187,10 +189,10 @@ impl Member {
         let ready = !leads || self.applied.term == raft.term;
         if raft.leader_id != raft::INVALID_ID && ready {
             let wanted = leads && self.shared.is_lease_wanted();
-            let question = self.reads.ask(self.now, led_term);
-            let question =
-                question.or_else(|| wanted.then(|| self.reads.renew(self.now, led_term)).flatten());
-            if let Some(context) = question {
+            let read_index_request = self.reads.request_if_due(self.now, led_term);
+            let read_index_request =
+                read_index_request.or_else(|| wanted.then(|| self.reads.renew(self.now, led_term)).flatten());
+            if let Some(context) = read_index_request {
                 self.node.read_index(context);
             }
         }
@@ -198,18 +200,18 @@ impl Member {
     }
 
     /// Responds to another member's ReadIndex request from the lease, if that is valid.
-    pub(super) fn answer_from_lease(&mut self, question: &Message) -> bool {
+    pub(super) fn answer_from_lease(&mut self, read_index_request: &Message) -> bool {
         self.shared.want_lease();
         let holds = self.lease_until().is_some_and(|until| self.now < until);
         if holds {
             let raft = &self.node.raft;
             let answer = Message {
                 msg_type: MessageType::MsgReadIndexResp,
-                to: question.from,
+                to: read_index_request.from,
                 from: raft.id,
                 term: raft.term,
                 index: raft.raft_log.committed,
-                entries: question.entries.clone(),
+                entries: read_index_request.entries.clone(),
                 ..Message::default()
             };
             self.post_all(vec![answer]);

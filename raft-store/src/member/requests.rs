@@ -113,9 +113,9 @@ impl PeerRequests {
         }
     }
 
-    fn push(&mut self, asked: ForwardedProposal) {
-        self.queued_bytes += asked.data.len();
-        self.queue.push_back(asked);
+    fn push(&mut self, proposal: ForwardedProposal) {
+        self.queued_bytes += proposal.data.len();
+        self.queue.push_back(proposal);
     }
 
     pub(super) fn next(&mut self) -> Option<ForwardedProposal> {
@@ -131,7 +131,7 @@ impl PeerRequests {
 
 impl Member {
     /// Handles another member's request.
-    pub(super) fn asked(&mut self, term: u64, origin: Origin, answered: u64, request: Request) {
+    pub(super) fn handle_request(&mut self, term: u64, origin: Origin, answered: u64, request: Request) {
         let raft = &self.node.raft;
         if term > raft.term {
             return;
@@ -139,26 +139,28 @@ impl Member {
         if raft.state != StateRole::Leader || raft.term != term {
             // This member will never lead that term again, so a request that it did not accept then is never applied.
             if let Some(reply) = self.peer_requests.recall(term, origin) {
-                self.post(origin.member, ControlMessage::Tell { origin, reply });
+                self.post(origin.member, ControlMessage::LeaderReply { origin, reply });
             }
             return;
         }
         match self.peer_requests.see(term, origin, answered) {
             Freshness::New => match request {
-                Request::Write(data) => self.asked_to_write(origin, data),
+                Request::Write(data) => self.handle_write_request(origin, data),
                 request => {
                     if let Some(reply) = self.decide(origin, &request) {
-                        self.tell(origin, reply);
+                        self.send_reply(origin, reply);
                     }
                 }
             },
-            Freshness::Again(Some(reply)) => self.post(origin.member, ControlMessage::Tell { origin, reply }),
+            Freshness::Again(Some(reply)) => {
+                self.post(origin.member, ControlMessage::LeaderReply { origin, reply })
+            }
             // The request is in the log, where its sender will find it.
             Freshness::Again(None) | Freshness::Ignored => {}
         }
     }
 
-    fn asked_to_write(&mut self, origin: Origin, data: Bytes) {
+    fn handle_write_request(&mut self, origin: Origin, data: Bytes) {
         if self.peer_requests.queued_bytes + data.len() > QUEUE_BYTES {
             self.peer_requests.forget(origin);
             return;
@@ -173,17 +175,17 @@ impl Member {
     }
 
     /// Replies to a request, and records the reply.
-    pub(super) fn tell(&mut self, origin: Origin, reply: Reply) {
+    pub(super) fn send_reply(&mut self, origin: Origin, reply: Reply) {
         self.peer_requests.replied(origin, reply);
-        self.post(origin.member, ControlMessage::Tell { origin, reply });
+        self.post(origin.member, ControlMessage::LeaderReply { origin, reply });
     }
 
     /// After losing leadership, rejects the queued requests, which were never proposed.
-    pub(super) fn turn_away_asks(&mut self) {
+    pub(super) fn reject_queued_requests(&mut self) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || raft.term != self.peer_requests.term {
             while let Some(ForwardedProposal { origin, .. }) = self.peer_requests.next() {
-                self.tell(origin, Reply::NotNow);
+                self.send_reply(origin, Reply::NotNow);
             }
         }
     }
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_new_once_in_a_term() {
+    fn a_request_is_new_once_in_a_term() {
         let mut peer_requests = PeerRequests::default();
         assert_eq!(peer_requests.see(1, origin(1, 1), 1), Freshness::New);
         assert_eq!(peer_requests.see(1, origin(1, 1), 1), Freshness::Again(None));

@@ -22,7 +22,7 @@ use crate::worker::Job;
 const OFFER_AGAIN: Duration = Duration::from_millis(300);
 
 /// The transfer is abandoned after the receiver has been silent for this long; it is then offered the newest snapshot.
-const GIVE_UP: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum concurrent receivers; the others wait.
 const RECEIVERS_MAX: usize = 4;
@@ -81,7 +81,7 @@ impl Member {
     }
 
     /// Handles a receiver's request for a chunk.
-    pub(super) fn wanted(&mut self, from: MemberId, snapshot: SnapshotId, offset: u64) {
+    pub(super) fn handle_chunk_request(&mut self, from: MemberId, snapshot: SnapshotId, offset: u64) {
         let Some(sending) = self.outgoing_snapshots.0.get_mut(&from) else { return };
         if sending.snapshot != snapshot || offset >= snapshot.bytes {
             return;
@@ -121,7 +121,7 @@ impl Member {
     }
 
     /// Repeats offers and abandons stalled transfers.
-    pub(super) fn tend_outgoing(&mut self) {
+    pub(super) fn poll_outgoing_snapshots(&mut self) {
         for to in std::mem::take(&mut self.refused_snapshots) {
             self.node.report_snapshot(to.0, SnapshotStatus::Failure);
         }
@@ -134,7 +134,7 @@ impl Member {
         self.outgoing_snapshots.0.retain(|to, _| awaited(*to));
         let (mut again, mut silent) = (Vec::new(), Vec::new());
         for (to, sending) in &mut self.outgoing_snapshots.0 {
-            if now >= sending.heard_at + GIVE_UP {
+            if now >= sending.heard_at + IDLE_TIMEOUT {
                 silent.push(*to);
             } else if now >= sending.offered_at.max(sending.heard_at) + OFFER_AGAIN {
                 sending.offered_at = now;

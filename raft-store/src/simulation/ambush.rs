@@ -84,7 +84,7 @@ impl World {
     }
 
     pub(super) fn follow(&mut self, follow: Follow) -> Check {
-        if !self.stormy {
+        if !self.faults_active {
             return Ok(());
         }
         self.trace.note(self.now, &[6], || format!("then: {follow:?}"));

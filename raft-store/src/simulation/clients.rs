@@ -19,7 +19,7 @@ use crate::state::{Revision, Snapshot};
 use crate::store::Store;
 
 /// After this timeout a client gives up, with an unknown outcome.
-const PATIENCE: Micros = 7_000_000;
+const CALL_TIMEOUT: Micros = 7_000_000;
 
 /// The store's response.
 pub(super) enum Answer {
@@ -150,7 +150,7 @@ impl Client {
     }
 
     /// Cancels a call that has not been submitted yet.
-    pub(super) fn turn_away(&mut self) -> bool {
+    pub(super) fn cancel_unsubmitted(&mut self) -> bool {
         self.pending.take_if(|pending| pending.waiting.is_none()).is_some()
     }
 
@@ -163,7 +163,7 @@ impl Client {
         oracle: &Oracle,
     ) {
         self.last = None;
-        let (begun, deadline) = (histories.moment(), now + PATIENCE);
+        let (begun, deadline) = (histories.moment(), now + CALL_TIMEOUT);
         self.pending = Some(Pending { request, waiting: None, begun, deadline, floor: oracle.floor });
     }
 

@@ -104,7 +104,7 @@ pub(super) enum Relief {
 
 impl World {
     /// Injects a random fault.
-    pub(super) fn strike(&mut self) -> Check {
+    pub(super) fn inject_fault(&mut self) -> Check {
         let kind = self.profile.faults[self.random.random_range(0..self.profile.faults.len())];
         let at = self.random.random_range(0..self.nodes.len());
         let long = self.random.random_range(20_000..1_500_000);

@@ -18,7 +18,7 @@ const COUNTED_WITHIN: Micros = 70_000_000;
 
 impl World {
     pub(super) fn heal(&mut self) -> Check {
-        self.calm_down()?;
+        self.end_faults()?;
         let flipped = self.nodes.iter().any(|node| node.flipped);
         let deadline = self.now + HEALED_WITHIN + if flipped { COUNTED_WITHIN } else { 0 };
         self.run_until(deadline, Self::is_whole)?;
@@ -28,17 +28,17 @@ impl World {
         self.agree(deadline)?;
         let live = self.live();
         let write = |histories: &mut Histories, world: &Self| Request::put(&world.keys[0], histories);
-        self.insist(live[live.len() - 1], deadline, write)?;
+        self.retry_until_done(live[live.len() - 1], deadline, write)?;
         for at in live {
-            self.insist(at, deadline, |_, _| Request::Read)?;
+            self.retry_until_done(at, deadline, |_, _| Request::Read)?;
         }
         self.agree(deadline)
     }
 
     /// Ends all faults.
-    pub(super) fn calm_down(&mut self) -> Check {
+    pub(super) fn end_faults(&mut self) -> Check {
         self.trace.note(self.now, &[15], || "the faults are over".to_owned());
-        self.stormy = false;
+        self.faults_active = false;
         self.lull = false;
         self.trap = None;
         self.network.weather = Weather::FAIR;
@@ -100,7 +100,7 @@ impl World {
     }
 
     /// Retries a call until it succeeds.
-    pub(super) fn insist(
+    pub(super) fn retry_until_done(
         &mut self,
         at: usize,
         deadline: Micros,

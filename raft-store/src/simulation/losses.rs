@@ -98,14 +98,14 @@ impl World {
     pub(super) fn tend(&mut self) -> Check {
         self.at(self.now + TEND_EVERY, Event::Tend);
         if let Some(at) = self.lost {
-            self.see_if_well(at);
+            self.check_recovered(at);
         }
         let learner = self.members().learners.first().copied();
         let serving: Vec<usize> = (0..self.nodes.len())
             .filter(|at| self.nodes[*at].is_serving() && !self.nodes[*at].flipped)
             .collect();
         // While faults are active, the simulated operator promotes the members that it added.
-        let due = !self.stormy || !self.profile.faults.contains(&Kind::Operator);
+        let due = !self.faults_active || !self.profile.faults.contains(&Kind::Operator);
         if let Some(learner) = learner.filter(|_| due && !serving.is_empty()) {
             let at = serving[self.random.random_range(0..serving.len())];
             self.promote(at, learner);
@@ -113,7 +113,7 @@ impl World {
         Ok(())
     }
 
-    fn see_if_well(&mut self, at: usize) {
+    fn check_recovered(&mut self, at: usize) {
         let node = &self.nodes[at];
         let Some(running) = &node.running else { return };
         let member = MemberId(node.id);

@@ -51,7 +51,7 @@ impl Network {
     }
 
     /// The delay and the content of each delivered copy of a message.
-    pub(super) fn carry(
+    pub(super) fn deliveries(
         &self,
         from: u64,
         to: u64,

@@ -154,7 +154,7 @@ impl Node {
     }
 
     /// Publishes the simulated time to readers.
-    pub(super) fn tell_time(&self, now: Micros) {
+    pub(super) fn publish_time(&self, now: Micros) {
         if let Some(running) = &self.running {
             let nanos = self.local(running.opened, now).as_nanos() as u64;
             running.shared.simulated_nanos.store(nanos, Ordering::Relaxed);

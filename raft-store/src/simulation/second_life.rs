@@ -32,7 +32,7 @@ const BACKUP_FILE: &str = "backup";
 impl World {
     /// Loses the majority permanently in mid-run, and recovers from one surviving member.
     pub(super) fn recover(&mut self) -> Check {
-        self.calm_down()?;
+        self.end_faults()?;
         let knows = |at: &usize| {
             let running = self.nodes[*at].trusted();
             let is_founder = self.nodes[*at].config.founding == Founding::Alone;
@@ -115,7 +115,7 @@ impl World {
                 violation!("a watch of the old cluster goes on in the new one, and misses what lies between");
             }
         }
-        self.insist(at, self.now + GROWN_WITHIN, |_, _| Request::Read)
+        self.retry_until_done(at, self.now + GROWN_WITHIN, |_, _| Request::Read)
     }
 
     /// Checks that the member's data survived, apart from changes by the `later` entries of its log.
@@ -152,8 +152,8 @@ impl World {
         self.agree_again()?;
         for at in self.live() {
             let write = |histories: &mut Histories, world: &Self| Request::put(&world.keys[0], histories);
-            self.insist(at, deadline, write)?;
-            self.insist(at, deadline, |_, _| Request::Read)?;
+            self.retry_until_done(at, deadline, write)?;
+            self.retry_until_done(at, deadline, |_, _| Request::Read)?;
         }
         self.agree_again()
     }

@@ -44,7 +44,7 @@ impl Watcher {
             match store.watch(self.range.clone(), self.position) {
                 Ok(watch) => self.watch = Some(watch),
                 Err(WatchEnd::Closed) => return Ok(Look::Ended),
-                Err(_) => return Ok(self.begin_anew(store)),
+                Err(_) => return Ok(self.relist(store)),
             }
         }
         self.check_progress(oracle)?;
@@ -70,7 +70,7 @@ impl Watcher {
                     self.watch = None;
                     return Ok(Look::Ended);
                 }
-                Poll::Ready(Err(_)) => return Ok(self.begin_anew(store)),
+                Poll::Ready(Err(_)) => return Ok(self.relist(store)),
             }
         }
         self.check_progress(oracle)?;
@@ -88,7 +88,7 @@ impl Watcher {
     }
 
     /// Reads the state and watches from its revision, as a client does after a compaction error.
-    fn begin_anew(&mut self, store: &Store) -> Look {
+    fn relist(&mut self, store: &Store) -> Look {
         self.watch = None;
         let revision = store.snapshot().revision();
         if revision < self.position {

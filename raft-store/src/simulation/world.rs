@@ -58,7 +58,7 @@ pub(super) enum Event {
     Look {
         watcher: usize,
     },
-    Strike,
+    InjectFault,
     /// The second part of a fault.
     Follow(Follow),
     Relief(Relief),
@@ -96,7 +96,7 @@ pub(super) struct World {
     pub(super) trace: Trace,
     pub(super) statistics: Statistics,
     /// Whether faults are active.
-    pub(super) stormy: bool,
+    pub(super) faults_active: bool,
 }
 
 impl World {
@@ -134,7 +134,7 @@ impl World {
             operator: Operator::default(),
             trace,
             statistics: Statistics::default(),
-            stormy: true,
+            faults_active: true,
             profile,
         }
     }
@@ -150,7 +150,7 @@ impl World {
         (0..self.nodes.len()).for_each(|at| self.at(0, Event::Start { at }));
         (0..self.clients.len()).for_each(|client| self.at(1_000, Event::Call { client }));
         (0..self.watchers.len()).for_each(|watcher| self.at(1_000, Event::Look { watcher }));
-        self.at(self.profile.between, Event::Strike);
+        self.at(self.profile.between, Event::InjectFault);
         self.at(0, Event::Tend);
         self.run_until(self.profile.chaos, |_| false)?;
         if self.profile.ending == Ending::Recovered {
@@ -199,12 +199,12 @@ impl World {
             }
             Event::Call { client } => self.call(client),
             Event::Look { watcher } => self.look(watcher),
-            Event::Strike => {
-                if self.stormy {
+            Event::InjectFault => {
+                if self.faults_active {
                     let between = self.profile.between;
                     let next = self.now + self.random.random_range(between / 4..2 * between);
-                    self.at(next, Event::Strike);
-                    self.strike()?;
+                    self.at(next, Event::InjectFault);
+                    self.inject_fault()?;
                 }
                 Ok(())
             }
@@ -270,7 +270,7 @@ impl World {
             return Ok(());
         }
         let effects = node.turn(self.now, &mut self.random);
-        self.carry_out(at, effects)
+        self.apply_effects(at, effects)
     }
 
     fn synced(&mut self, at: usize, life: u64) -> Check {
@@ -283,7 +283,7 @@ impl World {
             return Ok(());
         }
         let effects = node.synced();
-        self.carry_out(at, effects)
+        self.apply_effects(at, effects)
     }
 
     fn work(&mut self, at: usize, life: u64) -> Check {
@@ -313,7 +313,7 @@ impl World {
     }
 
     /// Performs the effects of a member's step: sends messages, and starts syncs and jobs.
-    fn carry_out(&mut self, at: usize, effects: Result<Effects, End>) -> Check {
+    fn apply_effects(&mut self, at: usize, effects: Result<Effects, End>) -> Check {
         let Effects { envelopes, jobs, stops } = match effects {
             Ok(effects) => effects,
             Err(end) => return self.ended(at, &end),
@@ -325,7 +325,8 @@ impl World {
             if let Body::Raft(message) = &envelope.body {
                 self.oracle.sent(message)?;
             }
-            for (takes, bytes) in self.network.carry(envelope.from.0, envelope.to.0, &bytes, &mut self.random)
+            for (takes, bytes) in
+                self.network.deliveries(envelope.from.0, envelope.to.0, &bytes, &mut self.random)
             {
                 self.at(self.now + takes, Event::Deliver { to: envelope.to.0, bytes });
             }
@@ -378,10 +379,10 @@ impl World {
     }
 
     fn call(&mut self, number: usize) -> Check {
-        if !self.stormy {
+        if !self.faults_active {
             return Ok(());
         }
-        if self.clients[number].turn_away() {
+        if self.clients[number].cancel_unsubmitted() {
             self.clients[number].at = self.random.random_range(0..self.nodes.len());
         } else if !self.clients[number].is_idle() {
             return Ok(());
@@ -427,7 +428,7 @@ impl World {
     fn poll(&mut self, number: usize) -> Check {
         let client = &mut self.clients[number];
         let Some(running) = &self.nodes[client.at].running else { return Ok(()) };
-        self.nodes[client.at].tell_time(self.now);
+        self.nodes[client.at].publish_time(self.now);
         let ended = client.poll(&running.store, self.now, &mut self.histories, &mut self.oracle)?;
         if let Some(saved) = client.saved.take() {
             self.statistics.saved += 1;
@@ -490,7 +491,7 @@ fn node(id: u64, profile: &Profile, random: &mut StdRng) -> Node {
         history_events_max: profile.history_events_max,
         snapshot_after_bytes: profile.snapshot_after_bytes,
         // Some values share a term, as objects share labels.
-        terms: |_, value, say| say(number_of(value) % 8),
+        terms: |_, value, emit| emit(number_of(value) % 8),
         ..Config::new("/memory")
     };
     let drift = profile.drift;

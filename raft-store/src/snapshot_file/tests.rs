@@ -76,7 +76,7 @@ fn a_streamed_copy_equals_one_from_memory() {
     let (source, streamed, loaded) = (MemoryDisk::default(), MemoryDisk::default(), MemoryDisk::default());
     let name = write_to(&source, &machine());
     let items = || Items::open(source.open(&name).unwrap(), PathBuf::new()).unwrap();
-    let later = machine().moved_on(1000);
+    let later = machine().skip_revisions(1000);
     copy(&streamed, &meta(), later.revision(), items()).unwrap();
     write_to(&loaded, &later);
     assert!(streamed.content(&name) == loaded.content(&name));
@@ -115,7 +115,7 @@ fn a_flipped_byte_is_found_and_its_block_named() {
 }
 
 #[test]
-fn a_later_format_is_told_from_damage_and_the_first_is_still_read() {
+fn a_later_format_is_distinguished_from_damage_and_the_first_is_still_read() {
     let disk = MemoryDisk::default();
     let name = write_to(&disk, &machine());
     let whole = disk.content(&name);

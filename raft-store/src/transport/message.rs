@@ -63,13 +63,13 @@ pub(crate) enum Reply {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ControlMessage {
     /// A request, valid only for the leader of `term`. All requests numbered below `answered` have completed.
-    Ask {
+    LeaderRequest {
         term: u64,
         origin: Origin,
         answered: u64,
         request: Request,
     },
-    Tell {
+    LeaderReply {
         origin: Origin,
         reply: Reply,
     },
@@ -78,7 +78,7 @@ pub(crate) enum ControlMessage {
         snapshot: SnapshotId,
     },
     /// Requests the chunk at `offset`.
-    Want {
+    ChunkRequest {
         snapshot: SnapshotId,
         offset: u64,
     },
@@ -124,10 +124,10 @@ pub(crate) struct SnapshotId {
     pub(crate) bytes: u64,
 }
 
-const ASK: u8 = 32;
-const TELL: u8 = 33;
+const LEADER_REQUEST: u8 = 32;
+const LEADER_REPLY: u8 = 33;
 const OFFER: u8 = 34;
-const WANT: u8 = 35;
+const CHUNK_REQUEST: u8 = 35;
 const CHUNK: u8 = 36;
 const JOINING: u8 = 37;
 const ADMITTED: u8 = 38;
@@ -139,10 +139,10 @@ const DIFFERS: u8 = 42;
 impl ControlMessage {
     pub(crate) fn kind(&self) -> u8 {
         match self {
-            Self::Ask { .. } => ASK,
-            Self::Tell { .. } => TELL,
+            Self::LeaderRequest { .. } => LEADER_REQUEST,
+            Self::LeaderReply { .. } => LEADER_REPLY,
             Self::Offer { .. } => OFFER,
-            Self::Want { .. } => WANT,
+            Self::ChunkRequest { .. } => CHUNK_REQUEST,
             Self::Chunk { .. } => CHUNK,
             Self::Joining { .. } => JOINING,
             Self::Admitted { .. } => ADMITTED,
@@ -155,18 +155,18 @@ impl ControlMessage {
 
     pub(crate) fn put(&self, into: &mut Vec<u8>) {
         match self {
-            Self::Ask { term, origin, answered, request } => {
+            Self::LeaderRequest { term, origin, answered, request } => {
                 into.put_u64_le(*term);
                 origin.put(into);
                 into.put_u64_le(*answered);
                 put_request(into, request);
             }
-            Self::Tell { origin, reply } => {
+            Self::LeaderReply { origin, reply } => {
                 origin.put(into);
                 put_reply(into, *reply);
             }
             Self::Offer { snapshot } => put_snapshot(into, snapshot),
-            Self::Want { snapshot, offset } => {
+            Self::ChunkRequest { snapshot, offset } => {
                 put_snapshot(into, snapshot);
                 into.put_u64_le(*offset);
             }
@@ -190,15 +190,15 @@ impl ControlMessage {
 
     pub(crate) fn read(kind: u8, reader: &mut Reader<'_>) -> Option<Self> {
         Some(match kind {
-            ASK => Self::Ask {
+            LEADER_REQUEST => Self::LeaderRequest {
                 term: reader.u64()?,
                 origin: Origin::read(reader)?,
                 answered: reader.u64()?,
                 request: request(reader)?,
             },
-            TELL => Self::Tell { origin: Origin::read(reader)?, reply: reply(reader)? },
+            LEADER_REPLY => Self::LeaderReply { origin: Origin::read(reader)?, reply: reply(reader)? },
             OFFER => Self::Offer { snapshot: snapshot(reader)? },
-            WANT => Self::Want { snapshot: snapshot(reader)?, offset: reader.u64()? },
+            CHUNK_REQUEST => Self::ChunkRequest { snapshot: snapshot(reader)?, offset: reader.u64()? },
             CHUNK => Self::Chunk {
                 snapshot: snapshot(reader)?,
                 offset: reader.u64()?,
@@ -318,8 +318,8 @@ fn snapshot(reader: &mut Reader<'_>) -> Option<SnapshotId> {
 pub(crate) fn examples() -> Vec<ControlMessage> {
     let origin = Origin { member: MemberId(2), run: 3, number: 4 };
     let snapshot = SnapshotId { position: Position { index: 5, term: 6 }, bytes: 7 };
-    let ask = |request| ControlMessage::Ask { term: 8, origin, answered: 3, request };
-    let tell = |reply| ControlMessage::Tell { origin, reply };
+    let ask = |request| ControlMessage::LeaderRequest { term: 8, origin, answered: 3, request };
+    let tell = |reply| ControlMessage::LeaderReply { origin, reply };
     vec![
         ask(Request::Write(Bytes::from_static(b"data"))),
         ask(Request::Change(MembershipChange::AddLearner(MemberId(9)))),
@@ -339,7 +339,7 @@ pub(crate) fn examples() -> Vec<ControlMessage> {
         tell(Reply::QuorumAtRisk),
         tell(Reply::NoOtherVoter),
         ControlMessage::Offer { snapshot },
-        ControlMessage::Want { snapshot, offset: 11 },
+        ControlMessage::ChunkRequest { snapshot, offset: 11 },
         ControlMessage::Chunk { snapshot, offset: 12, bytes: Bytes::from_static(b"bytes") },
         ControlMessage::Joining { run: 13 },
         ControlMessage::Admitted { run: 14, term: 15 },

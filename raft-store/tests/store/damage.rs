@@ -83,7 +83,7 @@ async fn a_damaged_snapshot_names_file_and_offset() {
 }
 
 #[tokio::test]
-async fn a_missing_file_is_told_from_a_new_folder() {
+async fn a_missing_file_is_distinguished_from_a_new_directory() {
     let (dir, segment, snapshot) = written().await;
     let kept = fs::read(&snapshot).expect("readable");
     fs::remove_file(&snapshot).expect("removable");
@@ -120,7 +120,7 @@ async fn a_format_that_no_checksum_proves_is_damage() {
 }
 
 #[tokio::test]
-async fn a_folder_that_cannot_be_made_says_so() {
+async fn a_directory_that_cannot_be_created_is_reported() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let file = dir.path().join("file");
     fs::write(&file, b"not a folder").expect("writable");

@@ -90,7 +90,7 @@ async fn the_log_is_cut_behind_a_snapshot_and_the_state_stays() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_over_a_restart_or_is_told_that_history_is_gone() {
+async fn a_watch_resumes_after_a_restart_or_reports_compaction() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let running = Running::open_with(eager(dir.path())).await.expect("it opens");
     let value = "x".repeat(64 << 10);
@@ -146,7 +146,7 @@ async fn the_same_log_gives_the_same_snapshot_bytes() {
 }
 
 #[tokio::test]
-async fn a_folder_opens_once_at_a_time() {
+async fn a_directory_opens_once_at_a_time() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let running = Running::open(dir.path()).await;
     let second = Running::open_with(config(dir.path())).await.err().expect("it is taken");
@@ -158,7 +158,7 @@ async fn a_folder_opens_once_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_folder_of_another_member_is_refused() {
+async fn a_directory_of_another_member_is_refused() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     Running::open(dir.path()).await.close().await;
     let other = Config { member: isopod_raft_store::MemberId(2), ..config(dir.path()) };

@@ -25,11 +25,11 @@ fn writes_that_wait_share_an_entry_and_a_sync() {
 }
 
 #[test]
-fn reads_that_wait_share_a_question() {
+fn reads_that_wait_share_a_read_index_request() {
     let mut cluster = Cluster::new();
     let leader = cluster.leader();
     cluster.put(leader, "/a", "1").expect("it commits");
-    let (asked, questions) = mpsc::channel();
+    let (asked, senders) = mpsc::channel();
     cluster.copies = Box::new(move |envelope| {
         if let Body::Raft(message) = &envelope.body
             && message.msg_type == MessageType::MsgReadIndex
@@ -44,7 +44,7 @@ fn reads_that_wait_share_a_question() {
     for waiting in &mut waiting {
         cluster.until("a confirmation", |_| waiting.poll()).expect("there is a leader");
     }
-    assert_eq!(questions.try_iter().collect::<Vec<_>>(), [id]);
+    assert_eq!(senders.try_iter().collect::<Vec<_>>(), [id]);
 }
 
 /// Raft thesis §10.2.1.

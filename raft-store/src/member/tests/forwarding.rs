@@ -5,8 +5,8 @@ use super::*;
 use crate::transport::Body;
 use crate::transport::message::{ControlMessage, Request};
 
-fn is_ask(envelope: &Envelope) -> bool {
-    matches!(envelope.body, Body::ControlMessage(ControlMessage::Ask { .. }))
+fn is_leader_request(envelope: &Envelope) -> bool {
+    matches!(envelope.body, Body::ControlMessage(ControlMessage::LeaderRequest { .. }))
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn a_write_on_any_member_is_there_to_be_read_when_it_is_acknowledged() {
 #[test]
 fn a_forwarded_write_that_comes_many_times_happens_once() {
     let mut cluster = Cluster::new();
-    cluster.copies = Box::new(|envelope| if is_ask(envelope) { 3 } else { 1 });
+    cluster.copies = Box::new(|envelope| if is_leader_request(envelope) { 3 } else { 1 });
     let leader = cluster.leader();
     for number in 0..10 {
         let at = (leader + 1 + number % 2) % 3;
@@ -41,8 +41,8 @@ fn a_forwarded_write_that_is_lost_on_the_way_is_sent_again() {
     let leader = cluster.leader();
     let mut peer_requests = 0;
     cluster.copies = Box::new(move |envelope| {
-        peer_requests += usize::from(is_ask(envelope));
-        usize::from(!is_ask(envelope) || peer_requests % 3 == 0)
+        peer_requests += usize::from(is_leader_request(envelope));
+        usize::from(!is_leader_request(envelope) || peer_requests % 3 == 0)
     });
     let written = cluster.put((leader + 1) % 3, "/a", "value").expect("it commits");
     assert_eq!(written.revision, Revision(2));
@@ -56,7 +56,7 @@ fn writes_forwarded_to_a_leader_that_dies_happen_once_under_the_next() {
     cluster.tick();
     // The write reaches the old leader, which does not replicate it.
     let mut waiting = cluster.nodes[at].propose(put("/a", "1"));
-    cluster.copies = Box::new(|envelope| usize::from(is_ask(envelope)));
+    cluster.copies = Box::new(|envelope| usize::from(is_leader_request(envelope)));
     cluster.tick();
     cluster.nodes[old].cut_off = true;
     cluster.copies = Box::new(|_| 1);
@@ -76,7 +76,7 @@ fn a_late_copy_of_a_write_for_an_earlier_leader_does_nothing() {
     let mut waiting = cluster.nodes[at].propose(put("/a", "1"));
     cluster.nodes[at].step(cluster.now);
     let late = cluster.nodes[at].member.take_messages();
-    assert!(late.iter().any(is_ask));
+    assert!(late.iter().any(is_leader_request));
     // Another member leads, then the old one again, in a different term.
     cluster.nodes[old].cut_off = true;
     let new = cluster.leader();
@@ -144,7 +144,7 @@ fn a_copy_that_comes_when_the_leader_is_deposed_is_not_turned_away() {
     cluster.nodes[at].step(cluster.now);
     let peer_requests = cluster.nodes[at].member.take_messages();
     let deliver = |cluster: &mut Cluster| {
-        for envelope in peer_requests.iter().filter(|envelope| is_ask(envelope)) {
+        for envelope in peer_requests.iter().filter(|envelope| is_leader_request(envelope)) {
             let bytes = crate::transport::encode(CLUSTER, envelope).expect("one for others");
             cluster.nodes[old].shared.receive(&bytes).expect("it can be read");
         }

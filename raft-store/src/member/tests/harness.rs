@@ -127,9 +127,9 @@ impl Node {
         })
     }
 
-    pub(super) fn hand_in(&self, request: Request) -> Waiting<Result<Reply, NoReply>> {
+    pub(super) fn submit_task(&self, request: Request) -> Waiting<Result<Reply, NoReply>> {
         let shared = self.shared.clone();
-        Waiting::new(async move { shared.hand_in(request)?.await.unwrap_or(Err(NoReply::Unknown)) })
+        Waiting::new(async move { shared.submit_task(request)?.await.unwrap_or(Err(NoReply::Unknown)) })
     }
 
     pub(super) fn revision(&self) -> Revision {
@@ -245,7 +245,7 @@ impl Cluster {
     }
 
     pub(super) fn ask(&mut self, at: usize, request: Request) -> Result<Reply, NoReply> {
-        let mut waiting = self.nodes[at].hand_in(request);
+        let mut waiting = self.nodes[at].submit_task(request);
         self.until("an answer", |_| waiting.poll())
     }
 

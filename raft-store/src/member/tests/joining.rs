@@ -166,7 +166,7 @@ fn a_member_that_is_killed_while_its_data_is_set_aside_comes_back_as_one_that_jo
 }
 
 #[test]
-fn a_member_whose_folder_was_put_back_from_an_older_copy_stops_and_says_so() {
+fn a_member_restored_from_an_older_copy_stops_with_an_error() {
     let mut cluster = Cluster::new();
     let leader = cluster.leader();
     let odd = (leader + 1) % 3;

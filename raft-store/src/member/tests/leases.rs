@@ -64,7 +64,7 @@ fn a_term_in_which_leadership_was_to_move_has_no_leases_any_more() {
     let to = (leader + 1) % 3;
     cluster.nodes[to].cut_off = true;
     let transfer = Request::Transfer(Some(cluster.nodes[to].id()));
-    let mut moving = cluster.nodes[leader].hand_in(transfer);
+    let mut moving = cluster.nodes[leader].submit_task(transfer);
     let now = cluster.now;
     cluster.nodes[leader].step(now);
     assert!(!answers_by_itself(&mut cluster.nodes[leader], now));
@@ -213,13 +213,13 @@ fn a_leader_with_a_lease_answers_the_others_at_once() {
     // No quorum is reachable.
     cluster.nodes[third].cut_off = true;
     let asked = cluster.nodes[reader].id();
-    cluster.copies = Box::new(move |envelope| usize::from(envelope.from != asked || is_question(envelope)));
+    cluster.copies = Box::new(move |envelope| usize::from(envelope.from != asked || is_read_index(envelope)));
     let mut read = cluster.nodes[reader].confirm_read();
     cluster.talk();
     assert_eq!(read.poll(), Some(Ok(())));
     assert_eq!(cluster.nodes[reader].revision(), Revision(2));
 }
 
-fn is_question(envelope: &Envelope) -> bool {
+fn is_read_index(envelope: &Envelope) -> bool {
     matches!(&envelope.body, Body::Raft(message) if message.msg_type == MessageType::MsgReadIndex)
 }

@@ -55,7 +55,7 @@ fn a_new_leader_gives_the_others_time_to_answer_before_it_calls_them_silent() {
         let awaited = progress.iter().filter(|known| known.contact == Contact::Awaited);
         assert_eq!(awaited.map(|known| known.member).collect::<Vec<_>>(), [late_id]);
 
-        let mut removal = cluster.nodes[new].hand_in(Request::Change(MembershipChange::Remove(old_id)));
+        let mut removal = cluster.nodes[new].submit_task(Request::Change(MembershipChange::Remove(old_id)));
         cluster.tick();
         cluster.nodes[late].cut_off = !comes_back;
         let expected = if comes_back { Reply::Done } else { Reply::QuorumAtRisk };

@@ -65,7 +65,7 @@ fn is_chunk_traffic(envelope: &Envelope) -> bool {
     matches!(
         envelope.body,
         Body::ControlMessage(
-            ControlMessage::Offer { .. } | ControlMessage::Want { .. } | ControlMessage::Chunk { .. }
+            ControlMessage::Offer { .. } | ControlMessage::ChunkRequest { .. } | ControlMessage::Chunk { .. }
         )
     )
 }
@@ -96,7 +96,7 @@ fn chunks_that_are_lost_or_doubled_are_asked_for_again() {
     let (asked, offsets) = mpsc::channel();
     let mut chance = 1_u64;
     cluster.copies = Box::new(move |envelope| {
-        if let Body::ControlMessage(ControlMessage::Want { offset, .. }) = envelope.body {
+        if let Body::ControlMessage(ControlMessage::ChunkRequest { offset, .. }) = envelope.body {
             asked.send(offset).expect("the test goes on");
         }
         if !is_chunk_traffic(envelope) {
@@ -162,7 +162,7 @@ fn a_receiver_that_hears_nothing_holds_up_nobody() {
 }
 
 #[test]
-fn watchers_of_a_member_that_jumped_are_told_that_they_missed_something() {
+fn installing_a_snapshot_ends_watches_that_missed_changes() {
     let mut cluster = small_cluster();
     let leader = cluster.leader();
     let late = (leader + 1) % 3;
