@@ -146,7 +146,7 @@ impl Peers {
     /// queues, except those that are known only from their own connection and have a higher ID than every listed
     /// member.
     pub fn set_addresses(&self, addresses: &BTreeMap<MemberId, String>) {
-        let youngest = addresses.keys().next_back();
+        let highest_id = addresses.keys().next_back();
         self.shared.peers.rcu(|known| {
             let others = addresses.iter().filter(|(member, _)| **member != self.shared.own);
             let named = others.map(|(member, address)| {
@@ -155,10 +155,10 @@ impl Peers {
                 peer.record(address);
                 (*member, peer)
             });
-            let unheard_of =
-                known.iter().filter(|(member, peer)| Some(*member) > youngest && !peer.is_recorded());
+            let unrecorded =
+                known.iter().filter(|(member, peer)| Some(*member) > highest_id && !peer.is_recorded());
             named
-                .chain(unheard_of.map(|(member, peer)| (*member, Arc::clone(peer))))
+                .chain(unrecorded.map(|(member, peer)| (*member, Arc::clone(peer))))
                 .collect::<BTreeMap<_, _>>()
         });
         self.shared.changed.send_modify(|changes| *changes += 1);

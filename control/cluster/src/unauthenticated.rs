@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_stranger_goes_and_who_became_known_stays() {
+    fn the_oldest_unauthenticated_connection_is_evicted() {
         let unauthenticated = UnauthenticatedLimit::new(2);
         let (known, first, second) =
             (unauthenticated.enter(), unauthenticated.enter(), unauthenticated.enter());

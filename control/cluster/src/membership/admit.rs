@@ -37,12 +37,12 @@ impl Membership {
         intent: &Intent,
     ) -> Result<JoinResponse, Status> {
         let entry = Entry::read(request.version, &request.token, Role::Server)?;
-        let proof = (!request.key.is_empty()).then(|| token::proof(entry.shown(), &request.key));
+        let proof = (!request.key.is_empty()).then(|| token::proof(entry.credential(), &request.key));
         let state = self.newest().await?;
         let records = MemberStore::of(&self.store).all(&state);
         if let Some(member) = proof.as_deref().and_then(|proof| record::asked_by(&records, proof)) {
             tracing::info!(%member, "a member repeated its join request");
-            return self.welcome(member).await;
+            return self.join_response(member).await;
         }
         entry.check_token(&state)?;
         entry.check_clock(request.time)?;
@@ -60,7 +60,7 @@ impl Membership {
         let name = request.name.as_deref().map(|name| check_name(name, &staying));
         name.transpose().map_err(Status::bad_request)?;
         self.check_intent(&state, intent).await?;
-        self.take_out_the_lost(&request.peer_address).await?;
+        self.remove_replaced_member(&request.peer_address).await?;
         for _ in 0..TRIES_MAX {
             let state = self.newest().await?;
             let (key, at) = entry.check_token(&state)?;
@@ -71,7 +71,7 @@ impl Membership {
             let response = self.propose(txn).await?;
             if response.held() {
                 tracing::info!(%member, address = request.peer_address, "member joined");
-                return self.welcome(member).await;
+                return self.join_response(member).await;
             }
         }
         Err(Status::unavailable("too many concurrent joins: try again"))
@@ -91,7 +91,7 @@ impl Membership {
 
     /// Removes an unresponsive member at `address`: a machine that lost its data directory is rejoining at its old
     /// address. A member that still responds stays, and the join then fails with an address conflict.
-    async fn take_out_the_lost(&self, address: &str) -> Result<(), Status> {
+    async fn remove_replaced_member(&self, address: &str) -> Result<(), Status> {
         let deadline = Instant::now() + SILENCE_TIMEOUT;
         loop {
             let list = self.list().await;
@@ -113,7 +113,7 @@ impl Membership {
         }
     }
 
-    async fn welcome(&self, member: MemberId) -> Result<JoinResponse, Status> {
+    async fn join_response(&self, member: MemberId) -> Result<JoinResponse, Status> {
         let records = MemberStore::of(&self.store).all(&self.newest().await?);
         let own = records.get(&member).ok_or_else(|| {
             Status::unavailable(format!("member {member} was removed right after it joined"))

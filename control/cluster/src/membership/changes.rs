@@ -18,14 +18,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Membership {
     /// Removes a member, and waits until the removal is complete.
-    pub async fn remove(&self, word: &str) -> Result<Done, Status> {
+    pub async fn remove(&self, name_or_id: &str) -> Result<Done, Status> {
         let (member_store, state) = (MemberStore::of(&self.store), self.newest().await?);
         let records = member_store.all(&state);
-        let member = record::find(&records, word).ok_or_else(|| no_member(word))?;
+        let member = record::find(&records, name_or_id).ok_or_else(|| no_member(name_or_id))?;
         let list = self.settled_list().await;
         check_removal(&list, member.0).map_err(conflict)?;
         let answers = list.members.iter().any(|own| own.id == member.0 && own.state == MemberState::Healthy);
-        let (mut record, at) = member_store.get(&state, member).ok_or_else(|| no_member(word))?;
+        let (mut record, at) = member_store.get(&state, member).ok_or_else(|| no_member(name_or_id))?;
         let leaving = (member != self.own).then_some(record.api_address.as_str());
         self.registry.do_without(leaving, answers).await.map_err(conflict)?;
         record.standing = DesiredState::Leaves;
@@ -75,9 +75,9 @@ impl Membership {
     }
 
     /// Promotes a learner to voter immediately.
-    pub(super) async fn promote(&self, word: &str) -> Result<Done, Status> {
+    pub(super) async fn promote(&self, name_or_id: &str) -> Result<Done, Status> {
         let records = MemberStore::of(&self.store).all(&self.newest().await?);
-        let member = record::find(&records, word).ok_or_else(|| no_member(word))?;
+        let member = record::find(&records, name_or_id).ok_or_else(|| no_member(name_or_id))?;
         match self.store.change_membership(MembershipChange::Promote(member)).await {
             Ok(()) | Err(MembershipError::IsAVoter { .. }) => {}
             Err(error) => return Err(refusal(&error)),
@@ -89,7 +89,8 @@ impl Membership {
 
     pub(super) async fn hand_over(&self, wanted: HandOver) -> Result<Done, Status> {
         let records = MemberStore::of(&self.store).all(&self.newest().await?);
-        let find = |word: String| record::find(&records, &word).ok_or_else(|| no_member(&word));
+        let find =
+            |name_or_id: String| record::find(&records, &name_or_id).ok_or_else(|| no_member(&name_or_id));
         let to = wanted.to.map(find).transpose()?;
         let leader = self.store.transfer_leadership(to).await.map_err(|error| match error {
             TransferError::NotAVoter { .. } | TransferError::NoOtherVoter => {
@@ -134,9 +135,9 @@ fn conflict(message: String) -> Status {
     Status { code: StatusCode::CONFLICT.as_u16(), reason: Reason::Conflict, message, details: None }
 }
 
-fn no_member(word: &str) -> Status {
+fn no_member(name_or_id: &str) -> Status {
     Status::bad_request(format!(
-        "no member has the name or ID {word:?}: `isopod member list` shows all members"
+        "no member has the name or ID {name_or_id:?}: `isopod member list` shows all members"
     ))
 }
 

@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_remembers_who_lives_in_it() {
+    fn a_directory_stores_its_member_identity() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(DataDir::read(dir.path()).unwrap(), None);
         let mut directory = DataDir::founder(Some("a".into()), "10.43.0.0/16".into());
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_of_one_member_without_the_file_is_member_one() {
+    fn a_directory_of_one_member_without_the_file_is_member_one() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("store")).unwrap();
         let directory = DataDir::read(dir.path()).unwrap().unwrap();

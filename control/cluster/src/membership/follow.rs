@@ -71,7 +71,7 @@ impl Follower {
         let mut members = self.store.members();
         loop {
             let state = self.store.snapshot();
-            self.look_around(&member_store.all(&state));
+            self.update_peer_addresses(&member_store.all(&state));
             let is_alone = members.borrow_and_update().voters == [self.own];
             match announcement(member_store, &state, self.own, &self.wanted, is_alone) {
                 Announcement::Nothing | Announcement::Wait => {}
@@ -113,7 +113,7 @@ impl Follower {
 
     /// Passes the peer addresses to the transport and persists them, so that a member that loses its store rejoins its
     /// peers instead of founding a new cluster.
-    fn look_around(&mut self, records: &BTreeMap<MemberId, Record>) {
+    fn update_peer_addresses(&mut self, records: &BTreeMap<MemberId, Record>) {
         if records.is_empty() {
             return self.peers.set_addresses(&self.directory.introduced);
         }

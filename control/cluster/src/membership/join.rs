@@ -186,7 +186,7 @@ async fn join_with_retries(
 ) -> Result<serde_json::Value, Error> {
     let (mut tries, mut undecided) = (1, None);
     loop {
-        let error = match (ask(server, authority, JOIN, body).await, undecided) {
+        let error = match (post_json(server, authority, JOIN, body).await, undecided) {
             (Err(error), _) if error.may_pass() => error,
             // The earlier request may have been granted.
             (Err(Error::Connect { .. }), Some(earlier)) => earlier,
@@ -207,10 +207,10 @@ pub async fn join_as_node(
     authority: AuthorityHash,
     request: &NodeRequest,
 ) -> Result<NodeResponse, Error> {
-    ask(server, authority, NODES, request).await
+    post_json(server, authority, NODES, request).await
 }
 
-async fn ask<A: DeserializeOwned>(
+async fn post_json<A: DeserializeOwned>(
     server: &str,
     authority: AuthorityHash,
     path: &str,
@@ -264,16 +264,16 @@ async fn exchange(
         .map_err(|_| Error::Answer { server: server.to_owned() })?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
     let talk = async {
-        let answer = sender.send_request(request).await.map_err(failed)?;
-        let code = answer.status();
-        let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX).collect().await;
+        let http_response = sender.send_request(request).await.map_err(failed)?;
+        let code = http_response.status();
+        let body = Limited::new(http_response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|_| Error::Answer { server: server.to_owned() })?;
         Ok((code, body.to_bytes()))
     };
     tokio::pin!(talk);
     // Cancel-safe: if the connection ends first, the response is still awaited below.
     tokio::select! {
-        answer = &mut talk => answer,
+        http_response = &mut talk => http_response,
         ended = connection => match ended {
             Ok(()) => talk.await,
             Err(source) => Err(failed(source)),

@@ -15,7 +15,7 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// The credential, role and arrival time of a join request.
 pub(super) struct Entry {
-    shown: Credential,
+    credential: Credential,
     role: Role,
     /// Arrival time of the request; token expiry is checked against it.
     at: Timestamp,
@@ -30,17 +30,17 @@ impl Entry {
                 protocol::VERSION
             )));
         }
-        let shown = token.parse().map_err(|_| refused(token::TokenError::Unknown))?;
-        Ok(Entry { shown, role, at: Timestamp::now() })
+        let credential = token.parse().map_err(|_| refused(token::TokenError::Unknown))?;
+        Ok(Entry { credential, role, at: Timestamp::now() })
     }
 
-    pub(super) fn shown(&self) -> &Credential {
-        &self.shown
+    pub(super) fn credential(&self) -> &Credential {
+        &self.credential
     }
 
     /// Validates the token, and returns the key of its Secret and that key's revision.
     pub(super) fn check_token(&self, state: &Snapshot) -> Result<(Vec<u8>, Revision), Status> {
-        token::check_stored(state, &self.shown, self.role, self.at).map_err(refused)
+        token::check_stored(state, &self.credential, self.role, self.at).map_err(refused)
     }
 
     /// Checks the clock skew.

@@ -162,7 +162,7 @@ impl DisconnectReporter {
             // Cancel-safe: neither the channel nor the set loses an item.
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                Some(ended) = self.ended.recv() => drop(waiting.spawn(give_up(self.objects.clone(), ended))),
+                Some(ended) = self.ended.recv() => drop(waiting.spawn(report_disconnection(self.objects.clone(), ended))),
                 Some(_) = waiting.join_next() => {}
             }
         }
@@ -187,10 +187,10 @@ async fn follow_quorum(objects: Objects, isolated: watch::Sender<bool>) {
 }
 
 /// Marks a node's Lease as disconnected, unless the node has reconnected meanwhile.
-async fn give_up(objects: Objects, Ended { node, number }: Ended) {
+async fn report_disconnection(objects: Objects, Ended { node, number }: Ended) {
     tokio::time::sleep(TIMEOUT).await;
     for _ in 0..TRIES_MAX {
-        match say_over(&objects, &node, &number).await {
+        match mark_disconnected(&objects, &node, &number).await {
             Ok(()) => return,
             Err(error) => tracing::debug!(node, %error, "failed to record a node's disconnection; retrying"),
         }
@@ -198,7 +198,7 @@ async fn give_up(objects: Objects, Ended { node, number }: Ended) {
     }
 }
 
-async fn say_over(objects: &Objects, node: &str, number: &str) -> Result<(), Status> {
+async fn mark_disconnected(objects: &Objects, node: &str, number: &str) -> Result<(), Status> {
     let Some(mut lease) = objects.get::<Lease>(LEASES, node).await? else { return Ok(()) };
     if connection(&lease.metadata) != Some(number) {
         return Ok(());
@@ -277,7 +277,7 @@ mod tests {
         let (second, new) = fixture.connected().await;
         assert_ne!(first, second);
         drop(old);
-        say_over(&fixture.objects, "n", &first).await.unwrap();
+        mark_disconnected(&fixture.objects, "n", &first).await.unwrap();
         assert_eq!(connection(&fixture.lease().await.metadata), Some(second.as_str()));
         drop(new);
         let said = async {

@@ -9,7 +9,7 @@ use super::protocol::{MEMBERS, MemberList};
 use super::record::MemberStore;
 
 /// The member list of the process at `address`, if that has any state.
-async fn ask(client: &LeaderClient, address: &str) -> Option<MemberList> {
+async fn fetch_member_list(client: &LeaderClient, address: &str) -> Option<MemberList> {
     client.get::<MemberList>(address, MEMBERS).await.ok().flatten().filter(|list| !list.members.is_empty())
 }
 
@@ -18,7 +18,7 @@ pub async fn check_quorum_is_lost(client: &LeaderClient, store: &Store) -> Resul
     let (voters, cluster) = (store.members().borrow().voters.clone(), store.cluster().to_string());
     let mut others = MemberStore::of(store).all(&store.snapshot());
     others.remove(&store.id());
-    let lists = join_all(others.values().map(|record| ask(client, &record.api_address))).await;
+    let lists = join_all(others.values().map(|record| fetch_member_list(client, &record.api_address))).await;
     let (mut names, mut votes) = (Vec::new(), usize::from(voters.contains(&store.id())));
     let mut has_leader = false;
     for ((member, record), list) in others.iter().zip(lists) {
@@ -46,8 +46,9 @@ pub async fn check_quorum_is_lost(client: &LeaderClient, store: &Store) -> Resul
 pub async fn check_is_no_copy(client: &LeaderClient, store: &Store, api: &str) -> Result<(), String> {
     let record = MemberStore::of(store).get(&store.snapshot(), store.id());
     let Some((record, _)) = record.filter(|(record, _)| record.api_address != api) else { return Ok(()) };
-    let list =
-        ask(client, &record.api_address).await.filter(|list| list.cluster == store.cluster().to_string());
+    let list = fetch_member_list(client, &record.api_address)
+        .await
+        .filter(|list| list.cluster == store.cluster().to_string());
     // In its own list, a member gives only its own revision.
     let mut members = list.into_iter().flat_map(|list| list.members);
     if !members.any(|member| member.id == store.id().0 && member.revision.is_some()) {

@@ -78,7 +78,7 @@ pub async fn run(own: MemberId, term: u64, store: Store, shutdown: CancellationT
         let step = plan(own, &records, &now, &progress);
         if let Some(step) = step {
             tracing::info!(?step, "changing Raft membership");
-            match carry_out(step, term, &store).await {
+            match execute_step(step, term, &store).await {
                 Ok(()) => continue,
                 Err(error) => tracing::warn!(?step, error, "failed to change Raft membership; retrying"),
             }
@@ -97,7 +97,7 @@ pub async fn run(own: MemberId, term: u64, store: Store, shutdown: CancellationT
     }
 }
 
-async fn carry_out(
+async fn execute_step(
     step: Step,
     term: u64,
     store: &Store,

@@ -92,12 +92,12 @@ impl MemberStore {
     pub(crate) fn found(self, state: &Snapshot, own: MemberId, record: &Record) -> Txn {
         let mut ops = vec![self.put_next(own.0 + 1), Op::Put(self.key(own), encode(record))];
         let others = state.range(&KeyRange::prefix(CLUSTERS)).map(|(key, _)| key);
-        ops.extend(others.filter(|key| self.is_of_another(key)).map(|key| Op::Delete(key.clone())));
+        ops.extend(others.filter(|key| self.is_other_clusters_key(key)).map(|key| Op::Delete(key.clone())));
         Txn { compares: vec![Compare::Absent(self.next_key())], ops }
     }
 
     /// Whether this is the key of a record of another cluster.
-    fn is_of_another(self, key: &[u8]) -> bool {
+    fn is_other_clusters_key(self, key: &[u8]) -> bool {
         let words = key.strip_prefix(CLUSTERS.as_bytes()).and_then(|rest| std::str::from_utf8(rest).ok());
         let Some((cluster, rest)) = words.and_then(|words| words.split_once('/')) else { return false };
         (rest == NEXT || rest.starts_with(MEMBERS)) && cluster != self.0.to_string()
@@ -150,9 +150,9 @@ impl MemberStore {
 }
 
 /// Finds a member by name or ID.
-pub(crate) fn find(records: &BTreeMap<MemberId, Record>, word: &str) -> Option<MemberId> {
-    let by_name = records.iter().find(|(_, record)| record.name == word).map(|(member, _)| *member);
-    by_name.or_else(|| word.parse().ok().map(MemberId).filter(|member| records.contains_key(member)))
+pub(crate) fn find(records: &BTreeMap<MemberId, Record>, name_or_id: &str) -> Option<MemberId> {
+    let by_name = records.iter().find(|(_, record)| record.name == name_or_id).map(|(member, _)| *member);
+    by_name.or_else(|| name_or_id.parse().ok().map(MemberId).filter(|member| records.contains_key(member)))
 }
 
 /// The member whose record was created by a request with this token and key.
@@ -176,14 +176,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_of_another_cluster_are_told_from_everything_else() {
+    fn records_of_another_cluster_are_recognized() {
         let member_store = MemberStore(ClusterId(0x0a));
         let other = MemberStore(ClusterId(0x0b));
         for key in [other.key(MemberId(3)), other.next_key()] {
-            assert!(member_store.is_of_another(&key) && !other.is_of_another(&key), "{key:?}");
+            assert!(
+                member_store.is_other_clusters_key(&key) && !other.is_other_clusters_key(&key),
+                "{key:?}"
+            );
         }
         for key in ["/isopod/nodes/members", "/isopod/nodes/n1", "/isopod/x", "/registry/members/1"] {
-            assert!(!member_store.is_of_another(key.as_bytes()), "{key}");
+            assert!(!member_store.is_other_clusters_key(key.as_bytes()), "{key}");
         }
     }
 

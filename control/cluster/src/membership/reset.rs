@@ -29,7 +29,7 @@ const PARTS: [&str; 10] = [
     USED_FLAG,
 ];
 /// Files that identify a directory as a member's.
-const SIGNS: [&str; 5] = ["member.json", "store/lock", "pki/ca.key", JOIN_KEY, STAGING];
+const MARKER_FILES: [&str; 5] = ["member.json", "store/lock", "pki/ca.key", JOIN_KEY, STAGING];
 
 /// Why a reset failed.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ pub fn check_finished(data_dir: &Path) -> io::Result<()> {
 /// Returns the subdirectory that now holds the state. It is a complete data directory of the former member. Blocks.
 pub fn reset(data_dir: &Path) -> Result<PathBuf, Error> {
     let exists = |name: &&str| data_dir.join(name).try_exists();
-    if !SIGNS.iter().map(exists).collect::<io::Result<Vec<_>>>()?.contains(&true) {
+    if !MARKER_FILES.iter().map(exists).collect::<io::Result<Vec<_>>>()?.contains(&true) {
         return Err(Error::NoMember);
     }
     let lock = exists(&"store")?.then(|| disk::local(&data_dir.join("store")));

@@ -118,7 +118,7 @@ async fn transfer_leadership(
 }
 
 async fn save(State(membership): Shared) -> Response<ResponseBody> {
-    snapshot::answer(membership.store.clone())
+    snapshot::stream_snapshot(membership.store.clone())
 }
 
 async fn list(State(membership): Shared, RawQuery(query): RawQuery) -> Response<ResponseBody> {

@@ -41,7 +41,7 @@ impl Write for ChunkWriter {
 
 /// Streams a state that includes every write acknowledged before the request. The response may be truncated, so the
 /// receiver must verify the whole file.
-pub(super) fn answer(store: Store) -> Response<ResponseBody> {
+pub(super) fn stream_snapshot(store: Store) -> Response<ResponseBody> {
     let (sender, pieces) = mpsc::channel(PIECES_MAX);
     let saving = async move {
         let into = ChunkWriter { gathered: BytesMut::new(), sender: sender.clone() };
@@ -83,13 +83,13 @@ mod tests {
             store.propose(Txn::of(vec![Op::Put(format!("/{key}").into(), value.into())])).await.unwrap();
         }
         let file = directory.path().join("file");
-        let body = answer(store.clone()).into_body().collect().await.unwrap().to_bytes();
+        let body = stream_snapshot(store.clone()).into_body().collect().await.unwrap().to_bytes();
         std::fs::write(&file, &body).unwrap();
         let saved = isopod_raft_store::inspect(&file).unwrap();
         assert_eq!((saved.keys, saved.revision), (20, store.snapshot().revision()));
         stop.cancel();
         running.await.unwrap().unwrap();
         // A snapshot fails without a leader to confirm that the state is current.
-        assert!(answer(store).into_body().collect().await.is_err());
+        assert!(stream_snapshot(store).into_body().collect().await.is_err());
     }
 }

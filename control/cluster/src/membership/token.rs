@@ -212,11 +212,16 @@ pub fn describe(secret: &Secret) -> Option<TokenInfo> {
 }
 
 /// Checks a credential against its Secret.
-pub fn check(secret: &Secret, shown: &Credential, wanted: Role, now: Timestamp) -> Result<(), TokenError> {
+pub fn check(
+    secret: &Secret,
+    presented: &Credential,
+    wanted: Role,
+    now: Timestamp,
+) -> Result<(), TokenError> {
     let described =
-        describe(secret).filter(|described| described.id == shown.id).ok_or(TokenError::Unknown)?;
+        describe(secret).filter(|described| described.id == presented.id).ok_or(TokenError::Unknown)?;
     let stored = text(secret, DIGEST).ok_or(TokenError::Unknown)?;
-    if !same(stored.as_bytes(), digest(&shown.secret).as_bytes()) {
+    if !constant_time_eq(stored.as_bytes(), digest(&presented.secret).as_bytes()) {
         return Err(TokenError::Unknown);
     }
     match described.expires {
@@ -230,20 +235,20 @@ pub fn check(secret: &Secret, shown: &Credential, wanted: Role, now: Timestamp) 
 /// Validates a token, and returns the key of its Secret and that key's revision.
 pub(crate) fn check_stored(
     state: &Snapshot,
-    shown: &Credential,
+    presented: &Credential,
     wanted: Role,
     now: Timestamp,
 ) -> Result<(Vec<u8>, Revision), TokenError> {
-    let key = registry::kind_of::<Secret>().key(NAMESPACE, &format!("{NAME_PREFIX}{}", shown.id));
+    let key = registry::kind_of::<Secret>().key(NAMESPACE, &format!("{NAME_PREFIX}{}", presented.id));
     let entry = state.get(&key).ok_or(TokenError::Unknown)?;
     let secret = isopod_storage::stored::try_decode::<Secret>(entry).map_err(|_| TokenError::Unknown)?;
-    check(&secret, shown, wanted, now)?;
+    check(&secret, presented, wanted, now)?;
     Ok((key, entry.modified))
 }
 
 /// Identifies the machine that used a token: the hash of the token and the machine's key.
-pub(crate) fn proof(shown: &Credential, key: &str) -> String {
-    digest(&format!("{shown}.{key}"))
+pub(crate) fn proof(presented: &Credential, key: &str) -> String {
+    digest(&format!("{presented}.{key}"))
 }
 
 fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
@@ -255,7 +260,7 @@ fn digest(secret: &str) -> String {
 }
 
 /// Constant-time comparison.
-fn same(one: &[u8], other: &[u8]) -> bool {
+fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.iter().zip(other).fold(0, |differing, (a, b)| differing | (a ^ b)) == 0
 }
 
@@ -292,7 +297,7 @@ mod tests {
         let credential = Credential::draw();
         let secret = secret(&credential, Role::Server, at(100));
         assert_eq!(check(&secret, &credential, Role::Server, at(99)), Ok(()));
-        let refused = |shown: &Credential, role, now| check(&secret, shown, role, now).unwrap_err();
+        let refused = |presented: &Credential, role, now| check(&secret, presented, role, now).unwrap_err();
         assert_eq!(refused(&credential, Role::Server, at(100)), TokenError::Expired { at: at(100) });
         assert_eq!(refused(&credential, Role::Node, at(0)), TokenError::OtherRole { wanted: Role::Node });
         let other = Credential { id: credential.id.clone(), secret: "x".repeat(SECRET_CHARS) };

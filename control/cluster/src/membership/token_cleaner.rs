@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::token::{self, NAMESPACE};
 
 /// How long an expired token is retained, so that it is reported as expired instead of unknown.
-const KEPT: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_secs(3600);
 /// Interval between scans for expired tokens.
 const PERIOD: Duration = Duration::from_secs(60);
 
@@ -38,7 +38,7 @@ async fn clean(objects: &Objects, now: Timestamp) {
 
 fn is_old(secret: &Secret, now: Timestamp) -> bool {
     let expires = token::describe(secret).and_then(|token| token.expires);
-    expires.is_some_and(|at| at.checked_add(KEPT).is_ok_and(|end| end <= now))
+    expires.is_some_and(|at| at.checked_add(RETENTION).is_ok_and(|end| end <= now))
 }
 
 #[cfg(test)]

@@ -172,8 +172,11 @@ impl Upgrades {
     async fn reports(&self, state: &Snapshot) -> Vec<MemberReport> {
         let records = MemberStore::of(&self.membership.store).all(state);
         let reports = records.into_iter().map(|(member, record)| async move {
-            let status =
-                if member == self.membership.own { Ok(self.status()) } else { self.ask(&record).await };
+            let status = if member == self.membership.own {
+                Ok(self.status())
+            } else {
+                self.fetch_status(&record).await
+            };
             let status = status.and_then(|status| match status.id {
                 id if id == member.0 => Ok(status),
                 id => Err(format!("member {id} responds at {}", record.api_address)),
@@ -183,7 +186,7 @@ impl Upgrades {
         join_all(reports).await
     }
 
-    async fn ask(&self, record: &Record) -> Result<MemberStatus, String> {
+    async fn fetch_status(&self, record: &Record) -> Result<MemberStatus, String> {
         let status = self.membership.leader.get(&record.api_address, STATUS).await?;
         status.ok_or_else(|| "it runs a release without cluster versions".to_owned())
     }

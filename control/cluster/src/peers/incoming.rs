@@ -54,7 +54,7 @@ pub(super) async fn run(listener: TcpListener, peers: Peers, inbound: Arc<dyn In
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let unauthenticated = UnauthenticatedLimit::new(UNAUTHENTICATED_MAX);
     let mut connections = JoinSet::new();
-    let clock_was_blamed = Arc::new(AtomicBool::new(false));
+    let clock_error_logged = Arc::new(AtomicBool::new(false));
     loop {
         while connections.try_join_next().is_some() {}
         let permit = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
@@ -68,9 +68,9 @@ pub(super) async fn run(listener: TcpListener, peers: Peers, inbound: Arc<dyn In
             Err(error) => return error,
         };
         let (acceptor, peers, inbound) = (acceptor.clone(), peers.clone(), Arc::clone(&inbound));
-        let (clock_was_blamed, slot) = (Arc::clone(&clock_was_blamed), unauthenticated.enter());
+        let (clock_error_logged, slot) = (Arc::clone(&clock_error_logged), unauthenticated.enter());
         connections.spawn(async move {
-            connection((stream, from), slot, &acceptor, peers, inbound, &clock_was_blamed).await;
+            connection((stream, from), slot, &acceptor, peers, inbound, &clock_error_logged).await;
             drop(permit);
         });
         tokio::time::sleep(PACE).await;
@@ -83,19 +83,19 @@ async fn connection(
     acceptor: &TlsAcceptor,
     peers: Peers,
     inbound: Arc<dyn Inbound>,
-    clock_was_blamed: &AtomicBool,
+    clock_error_logged: &AtomicBool,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%from, %error, "cannot set TCP_NODELAY");
     }
-    let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
-    let Some(shaken) = slot.evicted.run_until_cancelled(shaken).await else { return };
+    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
+    let Some(handshake) = slot.evicted.run_until_cancelled(handshake).await else { return };
     drop(slot);
-    let tls = match shaken {
+    let tls = match handshake {
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) if blames_clock(&error) => {
             // Logged once: the error repeats every second until the clocks are corrected.
-            if !clock_was_blamed.swap(true, Ordering::Relaxed) {
+            if !clock_error_logged.swap(true, Ordering::Relaxed) {
                 tracing::warn!(%from, %error, "a peer's certificate is expired or not yet valid by this machine's clock: synchronize the clocks (for example with NTP)");
             }
             return;
@@ -124,8 +124,8 @@ pub(super) async fn serve(
     inbound: Arc<dyn Inbound>,
 ) {
     let service = service_fn(move |request| {
-        let answered = answer(&peers, &inbound, member, request);
-        std::future::ready(Ok::<_, std::convert::Infallible>(answered))
+        let reply = handle_request(&peers, &inbound, member, request);
+        std::future::ready(Ok::<_, std::convert::Infallible>(reply))
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
@@ -140,7 +140,7 @@ pub(super) async fn serve(
     }
 }
 
-fn answer(
+fn handle_request(
     peers: &Peers,
     inbound: &Arc<dyn Inbound>,
     member: MemberId,

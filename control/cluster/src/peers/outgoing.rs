@@ -65,7 +65,7 @@ enum Error {
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: CancellationToken) {
     let mut address = peer.address.subscribe();
     let mut failures = 0_u32;
-    let mut said = HashSet::new();
+    let mut logged = HashSet::new();
     loop {
         let target = address.borrow_and_update().clone();
         // Cancel-safe: messages in flight are lost, as on any disconnection.
@@ -75,10 +75,10 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: Cancella
             error = exchange(&shared, &peer, &target) => error,
         };
         if peer.disconnected_after_use() {
-            (failures, said) = (0, HashSet::new());
+            (failures, logged) = (0, HashSet::new());
         }
         peer.queue.clear();
-        report(&peer, &target, shared.path, &error, &mut said);
+        report(&peer, &target, shared.path, &error, &mut logged);
         if matches!(error, Error::Removed) {
             shared.removed_by.send_replace(Some(peer.member));
         }
@@ -96,8 +96,14 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: Cancella
 
 /// Warns once per kind of error until a connection succeeds, so that a peer that is down for a day does not fill the
 /// log.
-fn report(peer: &Peer, address: &str, stream: &str, error: &Error, said: &mut HashSet<Discriminant<Error>>) {
-    let is_new = said.insert(discriminant(error));
+fn report(
+    peer: &Peer,
+    address: &str,
+    stream: &str,
+    error: &Error,
+    logged: &mut HashSet<Discriminant<Error>>,
+) {
+    let is_new = logged.insert(discriminant(error));
     let (member, error) = (peer.member, error as &dyn std::error::Error);
     if is_new {
         tracing::warn!(peer = %member, address, stream, error, "failed to connect to peer; retrying");
@@ -139,9 +145,9 @@ async fn send(shared: &Shared, peer: &Peer, stream: TlsStream<TcpStream>) -> Res
         .header(ADDRESS_HEADER, &shared.advertised)
         .body(Outbox::new(Arc::clone(&peer.queue)))?;
     let talk = async {
-        let answer = tokio::time::timeout(CONNECT_TIMEOUT, sender.send_request(request)).await;
-        let answer = answer.map_err(|_| Error::TimedOut)??;
-        match answer.status() {
+        let response = tokio::time::timeout(CONNECT_TIMEOUT, sender.send_request(request)).await;
+        let response = response.map_err(|_| Error::TimedOut)??;
+        match response.status() {
             StatusCode::OK => {}
             StatusCode::GONE => return Err(Error::Removed),
             other => return Err(Error::Refused(other)),
@@ -149,7 +155,7 @@ async fn send(shared: &Shared, peer: &Peer, stream: TlsStream<TcpStream>) -> Res
         tracing::info!(peer = %peer.member, stream = shared.path, "connected to peer");
         peer.connected.store(true, Ordering::Relaxed);
         // The peer sends no data; it ends the response when it stops accepting messages.
-        let mut body = answer.into_body();
+        let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
             frame?;
         }

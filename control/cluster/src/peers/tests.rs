@@ -17,12 +17,12 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Records received messages, and admits every member that was not removed.
 #[derive(Default)]
-struct Kept {
+struct Recorder {
     messages: Mutex<Vec<(MemberId, Bytes)>>,
     removes_all: AtomicBool,
 }
 
-impl Kept {
+impl Recorder {
     fn from(&self, member: u64) -> Vec<Bytes> {
         let messages = self.messages.lock().unwrap();
         messages
@@ -33,7 +33,7 @@ impl Kept {
     }
 }
 
-impl Inbound for Kept {
+impl Inbound for Recorder {
     fn admit(&self, _: MemberId) -> Admission {
         if self.removes_all.load(Ordering::Relaxed) { Admission::Removed } else { Admission::Welcome }
     }
@@ -47,7 +47,7 @@ impl Inbound for Kept {
 /// One member's transport, which runs until it is dropped.
 struct End {
     peers: Peers,
-    kept: Arc<Kept>,
+    recorder: Arc<Recorder>,
     address: SocketAddr,
     running: JoinHandle<std::io::Error>,
 }
@@ -69,9 +69,9 @@ impl End {
         let address = listener.local_addr().expect("bound");
         let tls = tls::peers(authority, own(authority.issue_peer(member))).expect("sound certificates");
         let peers = Peers::new(MemberId(member), tls, address.to_string());
-        let kept = Arc::new(Kept::default());
-        let running = tokio::spawn(peers.clone().run(listener, kept.clone()));
-        End { peers, kept, address, running }
+        let recorder = Arc::new(Recorder::default());
+        let running = tokio::spawn(peers.clone().run(listener, recorder.clone()));
+        End { peers, recorder, address, running }
     }
 
     fn knows(&self, others: &[(u64, SocketAddr)]) {
@@ -123,9 +123,10 @@ async fn messages_arrive_whole_in_order_and_both_ways() {
         one.peers.send(MemberId(2), numbered(number));
         two.peers.send(MemberId(1), numbered(number));
     }
-    eventually("all messages", || two.kept.from(1).len() == 400 && one.kept.from(2).len() == 400).await;
-    assert_eq!(two.kept.from(1), sent);
-    assert_eq!(one.kept.from(2), sent);
+    eventually("all messages", || two.recorder.from(1).len() == 400 && one.recorder.from(2).len() == 400)
+        .await;
+    assert_eq!(two.recorder.from(1), sent);
+    assert_eq!(one.recorder.from(2), sent);
     let status = one.status();
     assert!(status.connected && status.sent == 400 && status.dropped == 0, "{status:?}");
 }
@@ -140,7 +141,9 @@ async fn a_member_of_another_cluster_is_not_let_in_and_lets_nobody_in() {
     two.peers.send(MemberId(1), Bytes::from_static(b"secret"));
     // A queue is cleared after a failed connection attempt.
     eventually("both give up a message", || one.status().dropped == 1 && two.status().dropped == 1).await;
-    assert!(one.kept.messages.lock().unwrap().is_empty() && two.kept.messages.lock().unwrap().is_empty());
+    assert!(
+        one.recorder.messages.lock().unwrap().is_empty() && two.recorder.messages.lock().unwrap().is_empty()
+    );
     assert!(!one.status().connected && !two.status().connected);
 }
 
@@ -153,7 +156,7 @@ async fn a_certificate_that_is_no_members_or_another_members_opens_nothing() {
     let node_tls = tls::peers(&authority, node).expect("sound certificates");
     let node = Peers::new(MemberId(1), node_tls, "127.0.0.1:1".into());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free address");
-    let running = tokio::spawn(node.clone().run(listener, Arc::new(Kept::default())));
+    let running = tokio::spawn(node.clone().run(listener, Arc::new(Recorder::default())));
     node.set_addresses(&BTreeMap::from([(MemberId(2), two.address.to_string())]));
     node.send(MemberId(2), Bytes::from_static(b"hello"));
     eventually("the node gives up", || node.status()[0].dropped + node.status()[0].sent > 0).await;
@@ -162,7 +165,7 @@ async fn a_certificate_that_is_no_members_or_another_members_opens_nothing() {
     one.knows(&[(3, two.address)]);
     one.peers.send(MemberId(3), Bytes::from_static(b"hello"));
     eventually("the wrong member is not spoken to", || one.status().dropped == 1).await;
-    assert!(two.kept.messages.lock().unwrap().is_empty());
+    assert!(two.recorder.messages.lock().unwrap().is_empty());
     running.abort();
 }
 
@@ -179,7 +182,7 @@ async fn a_peer_that_takes_nothing_costs_a_full_queue_and_hinders_no_other() {
         one.peers.send(MemberId(2), large.clone());
     }
     one.peers.send(MemberId(3), Bytes::from_static(b"hello"));
-    eventually("the other gets its message", || three.kept.from(1).len() == 1).await;
+    eventually("the other gets its message", || three.recorder.from(1).len() == 1).await;
     let status = one.status();
     assert!(status.dropped_bytes >= 2 * (8 << 20), "{status:?}");
     assert!(!status.connected);
@@ -198,7 +201,7 @@ async fn a_peer_that_comes_back_is_found_again_at_its_old_or_a_new_address() {
     let two = End::start(2, &authority, &old.to_string()).await;
     eventually("connected again", || one.status().connected).await;
     one.peers.send(MemberId(2), Bytes::from_static(b"again"));
-    eventually("a message", || two.kept.from(1) == [Bytes::from_static(b"again")]).await;
+    eventually("a message", || two.recorder.from(1) == [Bytes::from_static(b"again")]).await;
     two.stop().await;
     // The peer advertises its new address itself.
     let two = End::start(2, &authority, "127.0.0.1:0").await;
@@ -206,7 +209,7 @@ async fn a_peer_that_comes_back_is_found_again_at_its_old_or_a_new_address() {
     eventually("its new address is known", || one.status().address == two.address.to_string()).await;
     eventually("connected there", || one.status().connected).await;
     one.peers.send(MemberId(2), Bytes::from_static(b"moved"));
-    eventually("a message", || two.kept.from(1) == [Bytes::from_static(b"moved")]).await;
+    eventually("a message", || two.recorder.from(1) == [Bytes::from_static(b"moved")]).await;
 }
 
 #[tokio::test]
@@ -216,27 +219,27 @@ async fn a_member_that_joined_unnoticed_is_answered() {
         (End::start(1, &authority, "127.0.0.1:0").await, End::start(4, &authority, "127.0.0.1:0").await);
     four.knows(&[(1, one.address)]);
     four.peers.send(MemberId(1), Bytes::from_static(b"heartbeat"));
-    eventually("it is heard", || one.kept.from(4).len() == 1).await;
+    eventually("it is heard", || one.recorder.from(4).len() == 1).await;
     // This member's list of members is stale.
     one.knows(&[(1, one.address)]);
     one.peers.send(MemberId(4), Bytes::from_static(b"answer"));
-    eventually("it is answered", || four.kept.from(1).len() == 1).await;
+    eventually("it is answered", || four.recorder.from(1).len() == 1).await;
     one.knows(&[(4, four.address)]);
     one.knows(&[(1, one.address)]);
     assert_eq!(one.peers.status(), [], "it was known, and is removed");
 }
 
 #[tokio::test]
-async fn a_removed_member_is_told() {
+async fn a_removed_member_is_notified() {
     let authority = authority();
     let (one, two) =
         (End::start(1, &authority, "127.0.0.1:0").await, End::start(2, &authority, "127.0.0.1:0").await);
     one.knows(&[(2, two.address)]);
     eventually("connected", || one.status().connected).await;
-    two.kept.removes_all.store(true, Ordering::Relaxed);
+    two.recorder.removes_all.store(true, Ordering::Relaxed);
     one.peers.send(MemberId(2), Bytes::from_static(b"a message"));
-    let told = tokio::time::timeout(TIMEOUT, one.peers.removed()).await.expect("it is told in time");
-    assert_eq!(told, MemberId(2));
+    let reported_by = tokio::time::timeout(TIMEOUT, one.peers.removed()).await.expect("it is told in time");
+    assert_eq!(reported_by, MemberId(2));
 }
 
 #[tokio::test]
@@ -251,6 +254,6 @@ async fn a_peer_that_is_forgotten_is_sent_nothing() {
     assert!(one.peers.status().is_empty());
     one.knows(&[(2, two.address)]);
     one.peers.send(MemberId(2), Bytes::from_static(b"found"));
-    eventually("a message", || !two.kept.from(1).is_empty()).await;
-    assert_eq!(two.kept.from(1), [Bytes::from_static(b"found")]);
+    eventually("a message", || !two.recorder.from(1).is_empty()).await;
+    assert_eq!(two.recorder.from(1), [Bytes::from_static(b"found")]);
 }
