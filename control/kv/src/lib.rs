@@ -65,14 +65,14 @@ pub struct KeyValue(Arc<routes::Handler>);
 pub fn new(config: Config, registry: &mut Registry) -> (KeyValue, Supervisor) {
     let Config { data_dir, control, peers, timing, reseed } = config;
     let (state, observed) = watch::channel(State::Stopped("the key-value group is starting".into()));
-    let (wanted, (orders, recoveries)) = (Arc::new(Notify::new()), mpsc::channel(1));
+    let (founding_requested, (orders, recoveries)) = (Arc::new(Notify::new()), mpsc::channel(1));
     registry.register_collector(Box::new(metrics::GroupMetrics(observed.clone())));
     let space = Arc::new(space::Space::default());
     let service = service::Service {
         space: Arc::clone(&space),
         control: control.clone(),
         state: observed,
-        wanted: Arc::clone(&wanted),
+        founding_requested: Arc::clone(&founding_requested),
         recoveries: orders,
     };
     let handler = routes::Handler {
@@ -80,8 +80,16 @@ pub fn new(config: Config, registry: &mut Registry) -> (KeyValue, Supervisor) {
         budget: budget::Budget::new(),
         requests: metrics::Requests::register(registry),
     };
-    let group =
-        Group { control, peers, directory: data_dir.join(DIRECTORY), timing, reseed, state, wanted, space };
+    let group = Group {
+        control,
+        peers,
+        directory: data_dir.join(DIRECTORY),
+        timing,
+        reseed,
+        state,
+        founding_requested,
+        space,
+    };
     (KeyValue(Arc::new(handler)), Supervisor { group, recoveries, members: None })
 }
 

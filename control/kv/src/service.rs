@@ -31,7 +31,7 @@ const POLL: Duration = Duration::from_millis(10);
 pub(crate) struct Service {
     pub(crate) control: Store,
     pub(crate) state: watch::Receiver<State>,
-    pub(crate) wanted: Arc<Notify>,
+    pub(crate) founding_requested: Arc<Notify>,
     pub(crate) recoveries: mpsc::Sender<Recovery>,
     pub(crate) space: Arc<Space>,
 }
@@ -199,7 +199,7 @@ impl Service {
         loop {
             let descriptor = descriptor(&control)?;
             if descriptor.is_none() {
-                self.wanted.notify_one();
+                self.founding_requested.notify_one();
             }
             match self.ready(descriptor, for_write) {
                 Ok(group) => return Ok(group),

@@ -88,7 +88,7 @@ pub(crate) struct Group {
     pub(crate) reseed: bool,
     pub(crate) state: watch::Sender<State>,
     /// Notified when a write is waiting for the group to be founded.
-    pub(crate) wanted: Arc<Notify>,
+    pub(crate) founding_requested: Arc<Notify>,
     pub(crate) space: Arc<Space>,
 }
 
@@ -213,7 +213,7 @@ impl Group {
             Some(inherited) => {
                 shutdown.run_until_cancelled(self.take_over(inherited)).await.unwrap_or(Ok(()))
             }
-            None if stop.run_until_cancelled(self.wanted.notified()).await.is_none() => Ok(()),
+            None if stop.run_until_cancelled(self.founding_requested.notified()).await.is_none() => Ok(()),
             None => shutdown.run_until_cancelled(self.found(None, None)).await.unwrap_or(Ok(())),
         }
     }
