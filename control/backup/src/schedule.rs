@@ -54,11 +54,11 @@ impl Schedule {
     /// Takes a backup if one is due. Returns the time until the next step.
     async fn step(&self, source: &Source) -> Result<Duration, Error> {
         let prefix = format!("isopod-{}-", source.store.cluster());
-        let (mut existing, mut wait) = self.look(source, &prefix).await?;
+        let (mut existing, mut wait) = self.scan_destination(source, &prefix).await?;
         let is_leader = source.store.leadership().borrow().is_leader;
         if wait.is_zero() && !is_leader {
             tokio::time::sleep(FOLLOWER_DELAY.min(self.interval / 4)).await;
-            (existing, wait) = self.look(source, &prefix).await?;
+            (existing, wait) = self.scan_destination(source, &prefix).await?;
         }
         if !wait.is_zero() {
             return Ok(wait);
@@ -88,7 +88,7 @@ impl Schedule {
         Ok(until_due(&[(now, name)], self.interval, Timestamp::now()))
     }
 
-    async fn look(
+    async fn scan_destination(
         &self,
         source: &Source,
         prefix: &str,
