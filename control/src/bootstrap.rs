@@ -96,16 +96,16 @@ async fn create(
     objects.note_service_range().await?;
     for name in NAMESPACES {
         let metadata = ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
-        keep(objects, Namespace { metadata, ..Namespace::default() }, |_, _| None).await?;
+        ensure(objects, Namespace { metadata, ..Namespace::default() }, |_, _| None).await?;
     }
     if let Some(defaults) = pod_security {
         crate::pod_security::store_defaults(objects, defaults).await?;
     }
-    keep(objects, service(config, places), at_real_port).await?;
+    ensure(objects, service(config, places), at_real_port).await?;
     let slices = places::slices(places);
     let names: Vec<_> = slices.iter().filter_map(|slice| slice.metadata.name.clone()).collect();
     for slice in slices {
-        keep(objects, slice, |stored: &EndpointSlice, wanted: &EndpointSlice| {
+        ensure(objects, slice, |stored: &EndpointSlice, wanted: &EndpointSlice| {
             let is_current = stored.endpoints == wanted.endpoints && stored.ports == wanted.ports;
             let (endpoints, ports) = (wanted.endpoints.clone(), wanted.ports.clone());
             (!is_current).then(|| EndpointSlice { endpoints, ports, ..stored.clone() })
@@ -113,7 +113,7 @@ async fn create(
         .await?;
     }
     remove_others(objects, &names).await?;
-    keep(objects, places::endpoints(places), |stored: &Endpoints, wanted: &Endpoints| {
+    ensure(objects, places::endpoints(places), |stored: &Endpoints, wanted: &Endpoints| {
         let subsets = wanted.subsets.clone();
         (stored.subsets != subsets).then(|| Endpoints { subsets, ..stored.clone() })
     })
@@ -130,7 +130,7 @@ async fn service_cidr(objects: &Objects) -> Result<(), Status> {
     let Some(range) = ServiceRange::stored(&objects.store().snapshot()) else { return Ok(()) };
     let metadata = ObjectMeta { name: Some(API.to_owned()), ..ObjectMeta::default() };
     let spec = Some(ServiceCIDRSpec { cidrs: Some(vec![range.to_string()]) });
-    keep(objects, ServiceCIDR { metadata, spec, status: None }, |_, _| None).await
+    ensure(objects, ServiceCIDR { metadata, spec, status: None }, |_, _| None).await
 }
 
 /// Removes the API's EndpointSlices that are not in `names`.
@@ -170,7 +170,7 @@ fn at_real_port(stored: &Service, wanted: &Service) -> Option<Service> {
 }
 
 /// Creates the object, or updates the stored one with the result of `correct`.
-async fn keep<T: Resource>(
+async fn ensure<T: Resource>(
     objects: &Objects,
     wanted: T,
     correct: impl Fn(&T, &T) -> Option<T>,

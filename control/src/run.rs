@@ -329,9 +329,9 @@ impl Member {
             error => RunError::Store(error),
         };
         let (serving, store_stop) = (self.draining, CancellationToken::new());
-        let (talked, mut talking) = oneshot::channel();
-        let talk = talk(peers.clone(), self.peer_listener, store.clone());
-        let driver = self.driver.beside(async { drop(talked.send(talk.await)) });
+        let (peers_result, mut peers_task) = oneshot::channel();
+        let run_peers = run_peers(peers.clone(), self.peer_listener, store.clone());
+        let driver = self.driver.beside(async { drop(peers_result.send(run_peers.await)) });
         let mut driver = tokio::spawn(driver.run(store_stop.clone()));
         let mut parts = JoinSet::new();
         parts.spawn(part("authorization", self.handlers.access.clone().run(serving.clone())));
@@ -366,7 +366,7 @@ impl Member {
                 ended?.map_err(store_failed).and(Err(RunError::Ended("the store")))
             }
             // Ignored if it ends along with the driver, whose error gives the cause.
-            Ok(error) = &mut talking => Err(RunError::Listener("members", error)),
+            Ok(error) = &mut peers_task => Err(RunError::Listener("members", error)),
             _ = peers.removed() => Err(removed(own)),
             Some(ended) = parts.join_next() => Err(match ended? {
                 Ok(_) if MemberStore::of(&store).is_removed(&store.snapshot(), own) => removed(own),
@@ -481,7 +481,7 @@ async fn part(name: &'static str, work: impl Future<Output = ()> + Send) -> Resu
 }
 
 /// Exchanges messages with other members until that fails. Without a peer listener it never returns.
-async fn talk(peers: Peers, listener: Option<TcpListener>, store: Store) -> io::Error {
+async fn run_peers(peers: Peers, listener: Option<TcpListener>, store: Store) -> io::Error {
     let Some(listener) = listener else { return std::future::pending().await };
     let (known, member_store) = (store.clone(), MemberStore::of(&store));
     let is_removed = move |member| member_store.is_removed(&known.snapshot(), member);

@@ -88,15 +88,15 @@ async fn five_hundred_pods_are_created_bound_and_counted_once() {
         assert_eq!(here, 25, "pods of one owner are spread evenly");
     }
     let events = cluster.list::<Event>("default");
-    let told = |reason: &str, message: &str| {
+    let has_event = |reason: &str, message: &str| {
         events.iter().any(|event| {
             event.reason.as_deref() == Some(reason)
                 && event.message.as_deref().is_some_and(|text| text.starts_with(message))
         })
     };
-    assert!(told("ScalingReplicaSet", "Scaled up replica set web-"));
-    assert!(told("SuccessfulCreate", "Created pod: web-"));
-    assert!(told("Scheduled", "Successfully assigned default/web-"));
+    assert!(has_event("ScalingReplicaSet", "Scaled up replica set web-"));
+    assert!(has_event("SuccessfulCreate", "Created pod: web-"));
+    assert!(has_event("Scheduled", "Successfully assigned default/web-"));
     cluster.stop().await;
 }
 
@@ -122,12 +122,12 @@ async fn a_rolling_update_replaces_all_pods_and_comes_to_rest() {
     assert_eq!(images, ["v2"; 10]);
     assert_eq!(cluster.list::<ReplicaSet>("default").len(), 2);
     assert_eq!(event(&cluster, "SuccessfulDelete").await.involved_object.kind.as_deref(), Some("ReplicaSet"));
-    cluster.comes_to_rest().await;
+    cluster.until_quiescent().await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_that_fits_nowhere_is_told_so_and_bound_when_a_node_comes() {
+async fn an_unschedulable_pod_is_reported_and_bound_when_a_node_is_added() {
     let cluster = Cluster::start(0).await;
     cluster.create(deployment("web", 1, "v1")).await;
     cluster
@@ -281,7 +281,7 @@ async fn an_empty_cluster_has_its_objects() {
             (found == ("127.43.0.1".to_owned(), "127.0.0.1".to_owned(), 6443)).then_some(())
         })
         .await;
-    cluster.comes_to_rest().await;
+    cluster.until_quiescent().await;
     cluster.delete::<ConfigMap>("default", "kube-root-ca.crt", None).await;
     cluster
         .until("it is put back", async || cluster.get::<ConfigMap>("default", "kube-root-ca.crt").await)
@@ -339,7 +339,7 @@ async fn endpoints_follow_pods() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pods_of_a_silent_node_are_replaced_elsewhere() {
-    let cluster = Cluster::start_impatient(2).await;
+    let cluster = Cluster::start_with_short_grace(2).await;
     cluster.create(deployment("web", 2, "v1")).await;
     rolled_out(&cluster, "web", 2).await;
     cluster.silence("node-0");

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::rbac::v1::{PolicyRule, Role};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::keep;
+use super::ensure;
 
 /// The ConfigMap that extension API servers, and many servers that only delegate authentication, read at startup.
 const AUTHENTICATION: &str = "extension-apiserver-authentication";
@@ -25,7 +25,7 @@ pub(super) async fn create(objects: &Objects, root_ca_pem: &str) -> Result<(), S
     ];
     let data = Some(data.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
     let map = ConfigMap { metadata: in_system(AUTHENTICATION), data, ..ConfigMap::default() };
-    keep(objects, map, |stored: &ConfigMap, wanted: &ConfigMap| {
+    ensure(objects, map, |stored: &ConfigMap, wanted: &ConfigMap| {
         let mut corrected = stored.clone();
         corrected.data.get_or_insert_default().extend(wanted.data.clone().unwrap_or_default());
         (corrected != *stored).then_some(corrected)
@@ -39,9 +39,9 @@ pub(super) async fn create(objects: &Objects, root_ca_pem: &str) -> Result<(), S
         ..PolicyRule::default()
     };
     let role = Role { metadata: in_system(&format!("{AUTHENTICATION}-reader")), rules: Some(vec![reads]) };
-    keep(objects, role, |_, _| None).await?;
+    ensure(objects, role, |_, _| None).await?;
     for class in runtime_class::built_in() {
-        keep(objects, class, |_, _| None).await?;
+        ensure(objects, class, |_, _| None).await?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use isopod_storage::objects::Objects;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::keep;
+use super::ensure;
 
 const DESCRIPTIONS: [&str; 2] = [
     "Used for system critical pods that must run in the cluster, but can be moved to another node if necessary.",
@@ -22,7 +22,7 @@ pub(super) async fn create(objects: &Objects) -> Result<(), Status> {
             description: Some(description.to_owned()),
             ..PriorityClass::default()
         };
-        keep(objects, class, |_, _| None).await?;
+        ensure(objects, class, |_, _| None).await?;
     }
     Ok(())
 }

@@ -10,12 +10,13 @@ use isopod_storage::outcome;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, RoleBinding};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::keep;
+use super::ensure;
 
 /// Creates and reconciles them concurrently, so that the writes share Raft entries.
 pub(super) async fn create(objects: &Objects) -> Result<(), Status> {
-    let roles = defaults::roles().into_iter().map(|role| keep(objects, role, completed_role));
-    let bindings = defaults::bindings().into_iter().map(|binding| keep(objects, binding, completed_binding));
+    let roles = defaults::roles().into_iter().map(|role| ensure(objects, role, completed_role));
+    let bindings =
+        defaults::bindings().into_iter().map(|binding| ensure(objects, binding, completed_binding));
     futures::try_join!(try_join_all(roles), try_join_all(bindings))?;
     remove_former_metrics_reader(objects).await
 }

@@ -7,7 +7,7 @@ use isopod_storage::objects::Objects;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::keep;
+use super::ensure;
 
 const NAME: &str = "local-path";
 
@@ -24,5 +24,5 @@ pub(super) async fn create(objects: &Objects) -> Result<(), Status> {
         volume_binding_mode: Some("WaitForFirstConsumer".to_owned()),
         ..StorageClass::default()
     };
-    keep(objects, class, |_, _| None).await
+    ensure(objects, class, |_, _| None).await
 }

@@ -70,7 +70,7 @@ pub(super) async fn begin(
     peers: Option<&str>,
 ) -> Result<Identity, StartError> {
     if let Some(directory) = DataDir::read(&config.data_dir)? {
-        return go_on(config, directory);
+        return resume(config, directory);
     }
     match &config.beginning {
         StartMode::Continue | StartMode::ForceNewCluster | StartMode::Reseed => {
@@ -116,13 +116,13 @@ async fn join_once(
         );
     }
     let (response, cluster_version) = joined?;
-    let identity = take_in(config, server, authority, response)?;
+    let identity = persist_join(config, server, authority, response)?;
     version::record(data_dir, cluster_version)?;
     fs::remove_file(&key_file).map_err(failed)?;
     Ok(identity)
 }
 
-fn go_on(config: &Config, mut directory: DataDir) -> Result<Identity, StartError> {
+fn resume(config: &Config, mut directory: DataDir) -> Result<Identity, StartError> {
     let has_store = fs::read_dir(config.data_dir.join("store")).is_ok_and(|mut files| files.next().is_some());
     if directory.had_store && !has_store && directory.founding == Founding::Alone {
         return Err(StartError::StoreLost { dir: config.data_dir.clone() });
@@ -136,8 +136,8 @@ fn go_on(config: &Config, mut directory: DataDir) -> Result<Identity, StartError
         }
         directory.founding = Founding::Reseed;
     }
-    let told = config.service_cidr.as_ref().or(directory.service_cidr.as_ref());
-    let service_cidr = told.map_or(DEFAULT_SERVICE_CIDR, String::as_str).to_owned();
+    let configured = config.service_cidr.as_ref().or(directory.service_cidr.as_ref());
+    let service_cidr = configured.map_or(DEFAULT_SERVICE_CIDR, String::as_str).to_owned();
     let authority = CertificateAuthority::load_or_create(&config.data_dir)?;
     Ok(Identity { directory, service_cidr, authority, began: StartOutcome::Continued })
 }
@@ -152,7 +152,7 @@ fn found(config: &Config, cluster_version: ClusterVersion) -> Result<Identity, S
 }
 
 /// Persists the cluster's response to a join.
-fn take_in(
+fn persist_join(
     config: &Config,
     server: &str,
     pinned: AuthorityHash,

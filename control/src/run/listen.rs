@@ -75,16 +75,20 @@ fn reached_at(listener: SocketAddr) -> SocketAddr {
 
 /// The subject alternative names of the API's certificate: the listen address, loopback, the API's Service address
 /// (`default/kubernetes`), the in-cluster names, and the advertised host.
-pub(super) fn certified(listen: IpAddr, service: Ipv4Addr, host: Option<&str>) -> (Vec<IpAddr>, Vec<&str>) {
+pub(super) fn certificate_names(
+    listen: IpAddr,
+    service: Ipv4Addr,
+    host: Option<&str>,
+) -> (Vec<IpAddr>, Vec<&str>) {
     let mut ips = vec![IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(service)];
     let mut names = tls::API_NAMES.to_vec();
-    let told = host.map(str::parse::<IpAddr>);
-    for ip in [Some(listen), told.clone().and_then(Result::ok)].into_iter().flatten() {
+    let host_ip = host.map(str::parse::<IpAddr>);
+    for ip in [Some(listen), host_ip.clone().and_then(Result::ok)].into_iter().flatten() {
         if !ips.contains(&ip) && !ip.is_unspecified() {
             ips.push(ip);
         }
     }
-    if let (Some(host), Some(Err(_))) = (host, told) {
+    if let (Some(host), Some(Err(_))) = (host, host_ip) {
         names.push(host);
     }
     (ips, names)
@@ -95,7 +99,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn other_members_are_told_an_address_that_means_something() {
+    async fn the_advertised_peer_address_is_usable() {
         let any: SocketAddr = "0.0.0.0:0".parse().unwrap();
         let error = Listening::peers(any, None).await.err().expect("refused").to_string();
         assert!(error.contains("--advertise-address"), "{error}");
@@ -109,12 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn the_certificate_is_for_what_others_are_told_too() {
+    fn the_certificate_covers_the_advertised_host() {
         let (service, listen) = (Ipv4Addr::new(10, 43, 0, 1), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        let (ips, names) = certified(listen, service, Some("cp1.example"));
+        let (ips, names) = certificate_names(listen, service, Some("cp1.example"));
         assert_eq!(ips, [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(service)]);
         assert!(names.contains(&"cp1.example"));
-        let (ips, names) = certified(listen, service, Some("192.0.2.1"));
+        let (ips, names) = certificate_names(listen, service, Some("192.0.2.1"));
         assert!(ips.contains(&IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1))) && !names.contains(&"192.0.2.1"));
     }
 }

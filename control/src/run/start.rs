@@ -191,7 +191,7 @@ impl Parts<'_> {
         let (issuer, address) = (Arc::clone(&self.authority), api.bound.ip());
         let sans = self.secured.settings.tls_sans.clone();
         let issue = move || {
-            let (mut ips, mut names) = listen::certified(address, service, host.as_deref());
+            let (mut ips, mut names) = listen::certificate_names(address, service, host.as_deref());
             for san in &sans {
                 match san.parse() {
                     Ok(ip) => ips.push(ip),

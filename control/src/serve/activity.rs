@@ -37,7 +37,7 @@ pub(super) struct Activity {
     last: AtomicU64,
     is_known: AtomicBool,
     /// Bytes of unauthenticated responses that are not completely sent.
-    untaken: AtomicUsize,
+    unsent: AtomicUsize,
     /// The progress of its responses.
     pub(super) answers: Responses,
 }
@@ -50,7 +50,7 @@ impl Activity {
             open: AtomicUsize::new(0),
             last: AtomicU64::new(0),
             is_known: AtomicBool::new(false),
-            untaken: AtomicUsize::new(0),
+            unsent: AtomicUsize::new(0),
             answers: Responses::default(),
         })
     }
@@ -58,7 +58,7 @@ impl Activity {
     /// Counts a request until the guard is dropped.
     pub(super) fn begin(self: &Arc<Activity>) -> Open {
         self.open.fetch_add(1, Ordering::Relaxed);
-        Open { activity: Arc::clone(self), untaken: None }
+        Open { activity: Arc::clone(self), unsent: None }
     }
 
     /// Marks the connection as authenticated; returns true the first time.
@@ -85,7 +85,7 @@ impl Activity {
 /// A request whose response is not completely sent.
 pub(super) struct Open {
     activity: Arc<Activity>,
-    untaken: Option<UnsentBytes>,
+    unsent: Option<UnsentBytes>,
 }
 
 /// Charges bytes to an unauthenticated connection until dropped.
@@ -93,7 +93,7 @@ struct UnsentBytes(Arc<Activity>, usize);
 
 impl Drop for UnsentBytes {
     fn drop(&mut self) {
-        self.0.untaken.fetch_sub(self.1, Ordering::Relaxed);
+        self.0.unsent.fetch_sub(self.1, Ordering::Relaxed);
     }
 }
 
@@ -119,8 +119,8 @@ impl Open {
         }
         let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
         let bytes = bytes.clamp(RESPONSE_BYTES_MIN, UNSENT_BYTES_MAX);
-        self.untaken = Some(UnsentBytes(Arc::clone(&self.activity), bytes));
-        self.activity.untaken.fetch_add(bytes, Ordering::Relaxed) < UNSENT_BYTES_MAX
+        self.unsent = Some(UnsentBytes(Arc::clone(&self.activity), bytes));
+        self.activity.unsent.fetch_add(bytes, Ordering::Relaxed) < UNSENT_BYTES_MAX
     }
 }
 
@@ -147,7 +147,7 @@ impl TrackedBody {
     }
 
     /// Wraps `body` without stall detection, for a response whose reader may pause indefinitely.
-    pub(super) fn unhurried(body: ResponseBody, open: Open) -> TrackedBody {
+    pub(super) fn without_stall_detection(body: ResponseBody, open: Open) -> TrackedBody {
         TrackedBody { body, progress: Arc::default(), open }
     }
 }
@@ -163,7 +163,7 @@ impl Body for TrackedBody {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         polled.map_ok(|frame| {
             frame.map_data(|bytes| {
-                let bytes = match self.open.untaken.take() {
+                let bytes = match self.open.unsent.take() {
                     Some(_untaken) => Bytes::from_owner(Counted { bytes, _untaken }),
                     None => bytes,
                 };
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stranger_may_leave_few_answers_untaken() {
+    async fn unsent_responses_are_limited_without_authentication() {
         use http_body_util::{BodyExt as _, Full};
         let body = Full::new(Bytes::from(vec![0; UNSENT_BYTES_MAX / 2])).map_err(Into::into).boxed_unsync();
         let activity = Activity::new();

@@ -39,7 +39,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 /// Idle timeouts; the one for authenticated connections matches upstream.
 const IDLE: Idle = Idle { known: Duration::from_secs(90), unauthenticated: Duration::from_secs(10) };
 /// Time allowed for the graceful close of an idle or evicted connection.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A client that reads nothing from the connection, or from one response, for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Idle time before the kernel sends TCP keepalive probes.
@@ -88,14 +88,15 @@ pub(super) async fn run(
         let warning = warning.clone();
         async move {
             let mut response = answered.await;
-            client.look_at(&mut response);
+            client.note_authentication(&mut response);
             if let Some(warning) = warning {
                 response.headers_mut().append(http::header::WARNING, warning);
             }
             if !open.is_answered(response.body()) {
                 client.evicted.cancel();
             }
-            let attend = if is_log(&response) { TrackedBody::unhurried } else { TrackedBody::new };
+            let attend =
+                if is_log(&response) { TrackedBody::without_stall_detection } else { TrackedBody::new };
             Ok::<_, Infallible>(response.map(|body| attend(body, open)))
         }
     });
@@ -117,7 +118,7 @@ pub(super) async fn run(
         served.as_mut().graceful_shutdown();
         match reason {
             Reason::Shutdown => served.await,
-            Reason::Unwanted => tokio::time::timeout(FAREWELL_TIMEOUT, served).await.unwrap_or(Ok(())),
+            Reason::Unwanted => tokio::time::timeout(CLOSE_TIMEOUT, served).await.unwrap_or(Ok(())),
         }
     };
     if let Err(error) = Turns::count(turns.as_ref(), ended).await {
@@ -162,7 +163,7 @@ impl Client {
     }
 
     /// Marks the connection as authenticated if the response says so.
-    fn look_at(&self, response: &mut http::Response<ResponseBody>) {
+    fn note_authentication(&self, response: &mut http::Response<ResponseBody>) {
         if response.extensions_mut().remove::<Authenticated>().is_some() {
             self.is_known();
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 
 /// Checks per stall timeout: a stall is detected at most a quarter of the timeout late.
-const LOOKS: u32 = 4;
+const CHECKS: u32 = 4;
 
 /// The responses of one connection.
 #[derive(Default)]
@@ -26,7 +26,7 @@ pub(super) struct Progress {
     /// Bytes passed to the connection and not yet sent.
     waiting: AtomicUsize,
     /// Checks that found pending bytes since the last progress.
-    looks: AtomicU32,
+    checks: AtomicU32,
 }
 
 /// A response chunk that is being sent.
@@ -52,16 +52,16 @@ impl Responses {
 
     /// Returns when a response has made no progress for `limit`.
     pub(super) async fn stalled(&self, limit: Duration) {
-        while !self.look() {
-            tokio::time::sleep(limit / LOOKS).await;
+        while !self.check() {
+            tokio::time::sleep(limit / CHECKS).await;
         }
     }
 
-    /// Whether a response has made no progress in the last [`LOOKS`] checks.
-    fn look(&self) -> bool {
+    /// Whether a response has made no progress in the last [`CHECKS`] checks.
+    fn check(&self) -> bool {
         self.lock().iter().filter_map(Weak::upgrade).any(|answer| {
             answer.waiting.load(Ordering::Relaxed) > 0
-                && answer.looks.fetch_add(1, Ordering::Relaxed) >= LOOKS
+                && answer.checks.fetch_add(1, Ordering::Relaxed) >= CHECKS
         })
     }
 
@@ -90,7 +90,7 @@ impl Buf for Chunk {
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
         self.of.waiting.fetch_sub(count, Ordering::Relaxed);
-        self.of.looks.store(0, Ordering::Relaxed);
+        self.of.checks.store(0, Ordering::Relaxed);
     }
 }
 

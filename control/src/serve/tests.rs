@@ -277,7 +277,7 @@ async fn floods_of_frames_keep_nobody_from_being_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_oldest_of_too_many_strangers_are_pushed_out_and_others_come_in() {
+async fn the_oldest_unauthenticated_connections_are_evicted_for_new_ones() {
     let host = Host::start().await;
     let stream = TokioIo::new(host.connect_anonymously(b"http/1.1").await);
     let (mut oldest, connection) = http1::handshake(stream).await.expect("HTTP/1 works");

@@ -16,24 +16,24 @@ pub(super) struct WriteTimeout<S> {
     stream: S,
     limit: Duration,
     /// Set while writes are blocked.
-    gives_up: Option<Pin<Box<Sleep>>>,
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> WriteTimeout<S> {
     pub(super) fn new(stream: S, limit: Duration) -> Self {
-        Self { stream, limit, gives_up: None }
+        Self { stream, limit, deadline: None }
     }
 
     /// Returns the result of a write, or an error if it has been pending for too long.
     fn bounded<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.gives_up = None;
+            self.deadline = None;
             return written;
         }
         let limit = self.limit;
-        let gives_up =
-            self.gives_up.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(Instant::now() + limit)));
-        ready!(gives_up.as_mut().poll(cx));
+        let deadline =
+            self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(Instant::now() + limit)));
+        ready!(deadline.as_mut().poll(cx));
         let message = format!("write timed out: the peer read nothing for {} s", limit.as_secs());
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
     }
@@ -100,12 +100,12 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(16);
         let mut stream = WriteTimeout::new(near, Duration::from_secs(3600));
         stream.write_all(&[0; 16]).await.unwrap();
-        assert!(stream.gives_up.is_none(), "a peer that has nothing to read is not waited for");
+        assert!(stream.deadline.is_none(), "a peer that has nothing to read is not waited for");
         let blocked = tokio::time::timeout(Duration::from_millis(1), stream.write_all(&[0; 16])).await;
         assert!(blocked.is_err());
-        assert!(stream.gives_up.is_some());
+        assert!(stream.deadline.is_some());
         assert_eq!(far.read(&mut [0; 16]).await.unwrap(), 16);
         stream.write_all(b"more").await.unwrap();
-        assert!(stream.gives_up.is_none());
+        assert!(stream.deadline.is_none());
     }
 }

@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     /// Like `start`, with the short grace period for unresponsive nodes.
-    pub(super) async fn start_impatient(nodes: usize) -> Cluster {
+    pub(super) async fn start_with_short_grace(nodes: usize) -> Cluster {
         Cluster::start_with(nodes, SHORT_GRACE).await
     }
 
@@ -198,7 +198,7 @@ impl Cluster {
     }
 
     /// Waits until there are no more writes, except to the nodes' Leases.
-    pub(super) async fn comes_to_rest(&self) {
+    pub(super) async fn until_quiescent(&self) {
         let leases = registry::kind_of::<Lease>().prefix(None);
         let mut quiet = 0;
         let mut watch =

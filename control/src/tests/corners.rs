@@ -89,7 +89,7 @@ async fn workloads_whose_pods_are_refused_do_not_count_those_that_are_gone() {
         cluster.objects().delete::<Pod>("default", helpers::name(&pod.metadata), &at_once).await.unwrap();
     }
     cluster.until("none is ready", async || are_ready(0).await).await;
-    cluster.comes_to_rest().await;
+    cluster.until_quiescent().await;
     cluster.stop().await;
 }
 
@@ -147,7 +147,7 @@ async fn endpoints_of_a_service_without_a_selector_become_slices() {
     };
     let all = ["192.0.2.1=true 192.0.2.2=false 1", "192.0.2.3=true", "2001:db8::1=true 1"];
     cluster.until("they are mirrored", async || are(&all).await).await;
-    cluster.comes_to_rest().await;
+    cluster.until_quiescent().await;
     let one = |endpoints: &mut Endpoints| {
         endpoints.subsets.as_mut().unwrap().retain(|subset| subset.ports.is_none())
     };
@@ -159,7 +159,7 @@ async fn endpoints_of_a_service_without_a_selector_become_slices() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_whose_slices_are_refused_is_told_why() {
+async fn a_service_whose_slices_are_rejected_gets_an_event() {
     let cluster = Cluster::start(0).await;
     create::<Service>(
         &cluster,
@@ -176,9 +176,12 @@ async fn a_service_whose_slices_are_refused_is_told_why() {
     cluster.objects().update_status(&pod).await.unwrap();
     let labels = Some([("app".to_owned(), "web".to_owned())].into());
     cluster.change::<Pod>("default", "odd", |pod| pod.metadata.labels.clone_from(&labels)).await;
-    let told = event(&cluster, "FailedToUpdateEndpointSlices").await;
-    assert_eq!((told.type_.as_deref(), told.involved_object.name.as_deref()), (Some("Warning"), Some("web")));
-    assert!(told.message.as_ref().unwrap().contains("169.254.0.1"), "{:?}", told.message);
+    let warning = event(&cluster, "FailedToUpdateEndpointSlices").await;
+    assert_eq!(
+        (warning.type_.as_deref(), warning.involved_object.name.as_deref()),
+        (Some("Warning"), Some("web"))
+    );
+    assert!(warning.message.as_ref().unwrap().contains("169.254.0.1"), "{:?}", warning.message);
     cluster.stop().await;
 }
 

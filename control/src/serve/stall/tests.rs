@@ -61,21 +61,21 @@ async fn neither_a_slow_reader_nor_a_watch_with_nothing_to_say_counts() {
     let mut read = 0;
     while read < MUCH.len() {
         read += body.frame().await.unwrap().unwrap().into_data().unwrap().len();
-        assert!(!activity.answers.look(), "after {read} bytes");
+        assert!(!activity.answers.check(), "after {read} bytes");
     }
-    assert!((0..4 * LOOKS).all(|_| !activity.answers.look()));
+    assert!((0..4 * CHECKS).all(|_| !activity.answers.check()));
 }
 
 #[test]
 fn an_answer_that_moves_does_not_hide_one_that_stands_still() {
     let answers = Responses::default();
     let [mut moving, still] = [(); 2].map(|()| Chunk::new(Bytes::from_static(&MUCH), &answers.begin()));
-    for look in 0..=LOOKS {
+    for check in 0..=CHECKS {
         moving.advance(1);
-        assert_eq!(answers.look(), look == LOOKS);
+        assert_eq!(answers.check(), check == CHECKS);
     }
     drop(still);
-    assert!(!answers.look(), "its client has taken the request back");
+    assert!(!answers.check(), "its client has taken the request back");
     (0..1000).for_each(|_| drop(answers.begin()));
     assert!(answers.lock().len() < 10, "answers that have ended are forgotten");
 }
