@@ -161,7 +161,7 @@ impl Api {
         let Config { objects, access, nodes, address, build, mut metrics, limits, times, shutdown } = config;
         let fairness = Arc::new(Fairness::new(limits));
         metrics.register_collector(Box::new(FlowControl(Arc::clone(&fairness))));
-        let facts = discovery::build_facts(&build);
+        let facts = discovery::build_info(&build);
         let served = objects.clone();
         let kinds = Box::new(move || served.kinds());
         let metrics = Metrics::new(metrics, facts, objects.store().clone(), kinds);
@@ -262,7 +262,7 @@ async fn answer(api: &Arc<Api>, mut call: Call) -> Response<ResponseBody> {
 
 /// The request's metric labels, which have low cardinality.
 fn subject(api: &Api, route: &Route, call: &Call) -> Subject {
-    let other = Subject { verb: method_word(&call.method), component: "apiserver", ..Subject::default() };
+    let other = Subject { verb: method_label(&call.method), component: "apiserver", ..Subject::default() };
     let Route::Resource(path) = route else { return other };
     let kinds = api.objects.kinds();
     let Some(kind) = kinds.by_plural(&path.group, &path.version, &path.resource) else {
@@ -270,7 +270,7 @@ fn subject(api: &Api, route: &Route, call: &Call) -> Subject {
     };
     let subresource = path.subresource.as_deref().filter(|name| kind.subresource(name).is_some());
     Subject {
-        verb: Verb::of(path, call).map_or(other.verb, Verb::metric_word),
+        verb: Verb::of(path, call).map_or(other.verb, Verb::metric_label),
         group: kind.group.clone(),
         version: kind.version.clone(),
         resource: kind.plural.clone(),
@@ -285,7 +285,7 @@ fn subject(api: &Api, route: &Route, call: &Call) -> Subject {
 }
 
 /// The method as a metric label; `other` for unsupported methods.
-fn method_word(method: &Method) -> &'static str {
+fn method_label(method: &Method) -> &'static str {
     match *method {
         Method::GET | Method::HEAD => "GET",
         Method::POST => "POST",

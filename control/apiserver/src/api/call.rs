@@ -29,7 +29,7 @@ pub(crate) const BODY_BYTES_MAX: usize = 3 << 20;
 const DECODED_GROWTH: usize = 4;
 
 /// Timeout for draining the body of a rejected request. Short, because the sender may be unauthenticated.
-const DISCARDED_WITHIN: Duration = Duration::from_secs(1);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Supported media types of request bodies, as listed in a 415 response.
 pub(crate) const MEDIA_TYPES: [&str; 3] =
@@ -56,7 +56,7 @@ pub(crate) struct Call {
     held: Option<Reservation>,
     body: Body,
     /// Timeout for receiving the body.
-    body_within: Duration,
+    body_timeout: Duration,
 }
 
 /// The state of the request body.
@@ -64,7 +64,7 @@ enum Body {
     /// Not read yet.
     Unread(RequestBody),
     /// Buffered, and charged to the quota until the request completes.
-    Here(Bytes),
+    Buffered(Bytes),
     /// Consumed by a handler.
     Taken,
 }
@@ -82,7 +82,7 @@ impl Call {
         identity: Arc<Identity>,
         mut parts: request::Parts,
         body: RequestBody,
-        body_within: Duration,
+        body_timeout: Duration,
     ) -> Call {
         let (mut path, mut query) = (parts.uri.path().to_owned(), Query::parse(parts.uri.query()));
         if parts.method == Method::GET {
@@ -101,7 +101,7 @@ impl Call {
             notes: Notes::collecting(),
             held: None,
             body: Body::Unread(body),
-            body_within,
+            body_timeout,
         }
     }
 
@@ -134,13 +134,13 @@ impl Call {
     /// The negotiated form of objects in the response; 406 if the client accepts no supported form.
     pub(crate) fn form(&self) -> Result<(Form, IncludeObject), Status> {
         let form = negotiate::object_form(self.header(&header::ACCEPT)).map(|form| self.allowed(form));
-        Ok((form.ok_or_else(|| Status::not_acceptable(&negotiate::ANSWERS))?, self.included()?))
+        Ok((form.ok_or_else(|| Status::not_acceptable(&negotiate::RESPONSE_TYPES))?, self.included()?))
     }
 
     /// The negotiated form of watch events; 406 if the client accepts no supported form.
     pub(crate) fn event_form(&self) -> Result<(Form, IncludeObject), Status> {
         let form = negotiate::event_form(self.header(&header::ACCEPT)).map(|form| self.allowed(form));
-        Ok((form.ok_or_else(|| Status::not_acceptable(&negotiate::ANSWERS[..1]))?, self.included()?))
+        Ok((form.ok_or_else(|| Status::not_acceptable(&negotiate::RESPONSE_TYPES[..1]))?, self.included()?))
     }
 
     /// Reduces metadata to names for nodes, which may request the metadata of objects whose content they must not see.
@@ -239,7 +239,7 @@ impl Call {
         if announced.is_some_and(|length| length > BODY_BYTES_MAX as u64) {
             // A client that sent `Expect` has not sent the body yet, so there is nothing to drain.
             if !self.headers.contains_key(header::EXPECT) {
-                let _ = tokio::time::timeout(self.body_within, discard(&mut body)).await;
+                let _ = tokio::time::timeout(self.body_timeout, discard(&mut body)).await;
             }
             return Err(Status::too_large(BODY_BYTES_MAX));
         }
@@ -248,7 +248,7 @@ impl Call {
             Some(held) => held.grow(bytes * DECODED_GROWTH),
             None => true,
         });
-        let bytes = match tokio::time::timeout(self.body_within, collected).await {
+        let bytes = match tokio::time::timeout(self.body_timeout, collected).await {
             Ok(Ok(bytes)) => bytes,
             Ok(Err(CollectError::TooLarge)) => return Err(Status::too_large(BODY_BYTES_MAX)),
             Ok(Err(CollectError::NoRoom)) => {
@@ -259,7 +259,7 @@ impl Call {
             }
             Err(_) => return Err(Status::timeout("timed out reading the request body", 1)),
         };
-        (self.held, self.body) = (held, Body::Here(bytes));
+        (self.held, self.body) = (held, Body::Buffered(bytes));
         Ok(())
     }
 
@@ -269,7 +269,7 @@ impl Call {
         if let Body::Unread(body) = &mut self.body
             && !self.headers.contains_key(header::EXPECT)
         {
-            let _ = tokio::time::timeout(self.body_within.min(DISCARDED_WITHIN), discard(body)).await;
+            let _ = tokio::time::timeout(self.body_timeout.min(DISCARD_TIMEOUT), discard(body)).await;
         }
     }
 
@@ -278,7 +278,7 @@ impl Call {
         let whole = |bytes| Full::new(bytes).map_err(|never| match never {}).boxed();
         match std::mem::replace(&mut self.body, Body::Taken) {
             Body::Unread(body) => body,
-            Body::Here(bytes) => whole(bytes),
+            Body::Buffered(bytes) => whole(bytes),
             Body::Taken => whole(Bytes::new()),
         }
     }
@@ -287,7 +287,7 @@ impl Call {
     pub(crate) async fn read_body(&mut self) -> Result<Bytes, Status> {
         self.fetch_body().await?;
         match std::mem::replace(&mut self.body, Body::Taken) {
-            Body::Here(bytes) => {
+            Body::Buffered(bytes) => {
                 isopod_audit::current::request_body(&bytes);
                 Ok(bytes)
             }

@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 
 use super::call::Call;
 use super::options::ReadAt;
-use super::query::{Query, WORDS_MAX};
+use super::query::{ARGUMENTS_MAX, Query};
 use super::reply::{Content, Reply, TEXT};
 use super::verb::Verb;
 use super::{Api, ObjectRef, admission, log};
@@ -117,10 +117,10 @@ pub(crate) async fn connect(
     let node = log::node(&snapshot, node_name)?;
     let answer = api.nodes.get(&node, &path, only(&call.headers, &TO_NODE).collect()).await;
     let answer = answer.map_err(|error| Status::internal(&error))?;
-    handed_through(api, client, answer, room).await
+    relay(api, client, answer, room).await
 }
 
-async fn handed_through(
+async fn relay(
     api: &Api,
     client: OnUpgrade,
     mut answer: Response<ResponseBody>,
@@ -190,7 +190,7 @@ fn to_ports<'a>(pod: &'a Pod, on: &ObjectRef<'_>, query: &Query) -> Result<(&'a 
         );
         return Err(Status::bad_request(message));
     }
-    let (uid, ports) = (pod.metadata.uid.as_deref().unwrap_or_default(), passed_on(query, &["ports"]));
+    let (uid, ports) = (pod.metadata.uid.as_deref().unwrap_or_default(), forwarded_query(query, &["ports"]));
     Ok((node, format!("/portForward/{}/{}/{uid}/{address}{ports}", on.namespace, on.name)))
 }
 
@@ -206,10 +206,10 @@ fn to_container<'a>(
     if node.is_empty() {
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", on.name)));
     }
-    if query.all("command").count() > WORDS_MAX {
-        return Err(Status::bad_request(format!("a command may have at most {WORDS_MAX} arguments")));
+    if query.all("command").count() > ARGUMENTS_MAX {
+        return Err(Status::bad_request(format!("a command may have at most {ARGUMENTS_MAX} arguments")));
     }
-    let rest = passed_on(query, &PARAMETERS);
+    let rest = forwarded_query(query, &PARAMETERS);
     Ok((node, format!("/{subresource}/{}/{}/{container}{rest}", on.namespace, on.name)))
 }
 
@@ -218,7 +218,7 @@ fn node_name(pod: &Pod) -> &str {
 }
 
 /// Builds a query from these parameters, preserving repeats and order.
-pub(super) fn passed_on(query: &Query, names: &[&str]) -> String {
+pub(super) fn forwarded_query(query: &Query, names: &[&str]) -> String {
     let pairs = names.iter().flat_map(|name| query.all(name).map(move |value| (name, value)));
     let mut text = String::new();
     for (name, value) in pairs {
@@ -247,7 +247,10 @@ mod tests {
     #[test]
     fn a_command_goes_on_word_by_word() {
         let query = Query::parse(Some("command=sh&container=c&command=-c&command=a%26b%20c&stdin=true&x=y"));
-        assert_eq!(passed_on(&query, &PARAMETERS), "?command=sh&command=%2Dc&command=a%26b%20c&stdin=true");
-        assert_eq!(passed_on(&query, &["ports"]), "");
+        assert_eq!(
+            forwarded_query(&query, &PARAMETERS),
+            "?command=sh&command=%2Dc&command=a%26b%20c&stdin=true"
+        );
+        assert_eq!(forwarded_query(&query, &["ports"]), "");
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct Cursor {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WalkEnd {
     /// The range is exhausted.
-    ToTheEnd,
+    Finished,
     /// The visitor stopped at this key, which the next walk visits again.
     Stopped(Bytes),
     /// The walk continues after [`Cursor::resume`].
@@ -101,7 +101,7 @@ impl Cursor {
             }
             last = Some(key);
         }
-        Ok(WalkEnd::ToTheEnd)
+        Ok(WalkEnd::Finished)
     }
 }
 

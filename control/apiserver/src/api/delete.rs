@@ -100,7 +100,7 @@ async fn names(mut cursor: Cursor) -> Result<Vec<(String, String)>, Status> {
             Ok(ControlFlow::Continue(()))
         })?;
         match walked {
-            WalkEnd::ToTheEnd | WalkEnd::Stopped(_) => return Ok(names),
+            WalkEnd::Finished | WalkEnd::Stopped(_) => return Ok(names),
             WalkEnd::Paused => cursor.resume().await?,
         }
     }

@@ -32,7 +32,7 @@ pub struct Build {
 }
 
 /// Build information, keyed by the label names of the metric `kubernetes_build_info`.
-pub(crate) fn build_facts(build: &Build) -> [(&'static str, String); 9] {
+pub(crate) fn build_info(build: &Build) -> [(&'static str, String); 9] {
     [
         ("major", "1".to_owned()),
         ("minor", MINOR.to_string()),
@@ -54,7 +54,7 @@ pub(crate) fn version(build: &Build) -> Reply {
         "minCompatibilityMajor": "1",
         "minCompatibilityMinor": (MINOR - 1).to_string(),
     });
-    for (name, value) in build_facts(build) {
+    for (name, value) in build_info(build) {
         body[in_camel_case(name)] = value.into();
     }
     Reply::json(StatusCode::OK, body.to_string())
@@ -93,7 +93,7 @@ pub(crate) fn root(kinds: &Kinds) -> Reply {
 /// Serves `/api` (the core group) and `/apis` (all others).
 pub(crate) fn groups(kinds: &Kinds, core: Groups<'_>, call: &Call) -> Result<Reply, Status> {
     let form = negotiate::discovery_form(call.header(&header::ACCEPT));
-    let form = form.ok_or_else(|| Status::not_acceptable(&negotiate::ANSWERS))?;
+    let form = form.ok_or_else(|| Status::not_acceptable(&negotiate::RESPONSE_TYPES))?;
     let reply = match (form, core) {
         (DiscoveryForm::Aggregated, core) => aggregated(kinds, &core, call),
         (DiscoveryForm::Plain, Groups::Core { address }) => {

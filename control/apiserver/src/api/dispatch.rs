@@ -33,8 +33,8 @@ pub(crate) async fn dispatch(api: &Arc<Api>, route: &Route, call: &mut Call) -> 
         if let Some(backend) = aggregated::backend(api, route) {
             return Box::pin(aggregated::forward(api, &backend, call)).await;
         }
-        let reply = in_turn(api, path, verb, call).await?;
-        return api.sockets.carry(call, reply);
+        let reply = run_queued(api, path, verb, call).await?;
+        return api.sockets.upgrade_if_requested(call, reply);
     }
     allow_path(api, call).await?;
     if !matches!(call.method, Method::GET | Method::HEAD) {
@@ -52,14 +52,14 @@ pub(crate) async fn dispatch(api: &Arc<Api>, route: &Route, call: &mut Call) -> 
         match route {
             Route::Other => fixed::respond(api, call).await,
             Route::Unknown => Err(Status::no_such_resource()),
-            _ => described(api, route, call).await,
+            _ => serve_discovery(api, route, call).await,
         }
     };
     api.fairness.run(&quota, RequestClass::Read, allowed, reply).await
 }
 
 /// Handles a resource request once the fairness queues admit it.
-async fn in_turn(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -> Result<Reply, Status> {
+async fn run_queued(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -> Result<Reply, Status> {
     let quota = api.fairness.quota(&call.identity);
     call.quota = Some(Arc::clone(&quota));
     if path.subresource.as_deref() == Some("proxy") {
@@ -94,7 +94,7 @@ fn begin_long_running(quota: &Arc<Quota>) -> Result<LongRunning, Status> {
 }
 
 /// Serves discovery and OpenAPI from a state at least as new as any that the client has seen on another member.
-async fn described(api: &Api, route: &Route, call: &Call) -> Result<Reply, Status> {
+async fn serve_discovery(api: &Api, route: &Route, call: &Call) -> Result<Reply, Status> {
     let kinds = api.objects.kinds_now().await;
     let remote = match route {
         Route::Groups | Route::Group(_) | Route::OpenApiIndex => aggregated::discover(api).await,

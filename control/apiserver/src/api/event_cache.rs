@@ -32,15 +32,15 @@ pub(crate) type FrameId = (Id, Form, &'static str, Revision);
 /// The most recent objects and frames.
 pub(crate) struct EventCache {
     /// Each with its stored size.
-    objects: Memory<Id, (Arc<dyn Object>, usize)>,
-    frames: Memory<FrameId, Bytes>,
+    objects: FifoCache<Id, (Arc<dyn Object>, usize)>,
+    frames: FifoCache<FrameId, Bytes>,
 }
 
 impl Default for EventCache {
     fn default() -> EventCache {
         EventCache {
-            objects: Memory::new(OBJECTS_BYTES_MAX, |(_, length)| OBJECT_BYTES_MIN.max(*length)),
-            frames: Memory::new(FRAMES_BYTES_MAX, |frame: &Bytes| frame.len().max(FRAME_BYTES_MIN)),
+            objects: FifoCache::new(OBJECTS_BYTES_MAX, |(_, length)| OBJECT_BYTES_MIN.max(*length)),
+            frames: FifoCache::new(FRAMES_BYTES_MAX, |frame: &Bytes| frame.len().max(FRAME_BYTES_MIN)),
         }
     }
 }
@@ -78,7 +78,7 @@ impl EventCache {
 }
 
 /// A weighted cache with FIFO eviction.
-struct Memory<K, V> {
+struct FifoCache<K, V> {
     /// Maximum total weight.
     max: usize,
     weigh: fn(&V) -> usize,
@@ -91,10 +91,10 @@ struct Latest<K, V> {
     weight: usize,
 }
 
-impl<K: Clone + Eq + Hash, V: Clone> Memory<K, V> {
-    fn new(max: usize, weigh: fn(&V) -> usize) -> Memory<K, V> {
+impl<K: Clone + Eq + Hash, V: Clone> FifoCache<K, V> {
+    fn new(max: usize, weigh: fn(&V) -> usize) -> FifoCache<K, V> {
         let latest = Latest { values: HashMap::new(), order: VecDeque::new(), weight: 0 };
-        Memory { max, weigh, latest: Mutex::new(latest) }
+        FifoCache { max, weigh, latest: Mutex::new(latest) }
     }
 
     fn get(&self, id: &K) -> Option<V> {

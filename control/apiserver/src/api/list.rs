@@ -99,7 +99,7 @@ async fn end_of_page(mut ahead: Cursor, limit: usize) -> Result<Option<Bytes>, S
             Ok(if found > limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
         match walked {
-            WalkEnd::ToTheEnd => return Ok(None),
+            WalkEnd::Finished => return Ok(None),
             WalkEnd::Stopped(key) => return Ok(Some(key)),
             WalkEnd::Paused => ahead.resume().await?,
         }
@@ -186,7 +186,7 @@ impl ListBuilder {
             match walked {
                 WalkEnd::Stopped(_) => break false,
                 WalkEnd::Paused => self.cursor.resume().await?,
-                WalkEnd::ToTheEnd => break true,
+                WalkEnd::Finished => break true,
             }
         };
         Ok(Batch { entries, is_first: std::mem::take(&mut self.is_first), is_last: self.ended })

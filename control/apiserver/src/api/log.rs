@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 
 use super::call::Call;
-use super::connect::passed_on;
+use super::connect::forwarded_query;
 use super::options::ReadAt;
 use super::query::Query;
 use super::reply::{Content, Reply, TEXT};
@@ -47,7 +47,7 @@ pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Re
     let waits = matches!(reason, Some("CrashLoopBackOff" | "ErrImagePull" | "ImagePullBackOff"));
     let parameters: Vec<&str> =
         PARAMETERS.into_iter().filter(|name| !(waits && *name == "previous")).collect();
-    let asked = passed_on(&call.query, &parameters);
+    let asked = forwarded_query(&call.query, &parameters);
     let separator = if asked.is_empty() { '?' } else { '&' };
     // A run without output has no log file, so a restarted node learns of it only from this parameter.
     let run = status.map_or(0, |status| status.restart_count.max(0));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_has_said_nothing_is_told_of_in_the_agents_words() {
+    fn a_container_without_a_log_gets_the_agents_error_message() {
         let status = |state: Value, last: Value| json!([{"name": "a", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state, "lastState": last}]);
         let ended = json!({"terminated": {"exitCode": 1}});
         let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
@@ -248,9 +248,9 @@ mod tests {
             (status(json!({"running": {}}), ended.clone()), true, ""),
         ] {
             let pod = pod(&["a"], &[], statuses);
-            let told =
+            let actual_error =
                 has_output(&pod, "a", previous).map_err(|status| status.message).err().unwrap_or_default();
-            assert_eq!(told, expected);
+            assert_eq!(actual_error, expected);
         }
     }
 
@@ -260,7 +260,7 @@ mod tests {
             Query::parse(Some("follow=true&container=a&tailLines=5&sinceTime=2026-01-01T00%3A00%3A00Z"));
         assert!(validate(&query, "p").is_ok());
         assert_eq!(
-            passed_on(&query, &PARAMETERS),
+            forwarded_query(&query, &PARAMETERS),
             "?follow=true&sinceTime=2026%2D01%2D01T00%3A00%3A00Z&tailLines=5"
         );
         for (raw, code) in [

@@ -68,7 +68,7 @@ pub(crate) enum MediaType {
 }
 
 /// Supported media types of responses, as listed in a 406 response.
-pub(crate) const ANSWERS: [&str; 2] = ["application/json", "application/yaml"];
+pub(crate) const RESPONSE_TYPES: [&str; 2] = ["application/json", "application/yaml"];
 
 /// Maximum number of `Accept` entries that are parsed.
 const RANGES_MAX: usize = 32;

@@ -18,7 +18,7 @@ use super::negotiate;
 use super::reply::{Content, JSON, Reply};
 
 /// The cache lifetime of a document at its content-addressed URL.
-const KEPT: Duration = Duration::from_secs(365 * 24 * 3600);
+const CACHE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Caches the documents of the kinds that were served at the last request.
 #[derive(Default)]
@@ -44,7 +44,7 @@ pub(crate) async fn index(
     call: &Call,
 ) -> Result<Reply, Status> {
     takes_json(call)?;
-    let mut body = making(documents, |documents| Some(documents.index())).await?;
+    let mut body = generate(documents, |documents| Some(documents.index())).await?;
     if remote.iter().any(|api| api.has_openapi) {
         let mut index: serde_json::Value = serde_json::from_slice(&body).map_err(Status::internal)?;
         for api in remote.iter().filter(|api| api.has_openapi) {
@@ -61,7 +61,7 @@ pub(crate) async fn index(
 pub(crate) async fn document(documents: &Arc<Documents>, path: &str, call: &Call) -> Result<Reply, Status> {
     takes_json(call)?;
     let wanted = path.to_owned();
-    let found = making(documents, move |documents| {
+    let found = generate(documents, move |documents| {
         documents.get(&wanted).map(|document| (document.json.clone(), document.hash.clone()))
     });
     let (json, tag) = found.await?;
@@ -90,7 +90,7 @@ pub(crate) async fn version_2(documents: &Arc<Documents>, call: &Call) -> Result
     let is_protobuf =
         |range: &str| [VERSION_2, VERSION_2_SENT].iter().any(|own| range.trim().eq_ignore_ascii_case(own));
     if accepted.split(',').any(is_protobuf) {
-        let found = making(documents, |documents| {
+        let found = generate(documents, |documents| {
             let tag = format!("{}-protobuf", documents.version_2(crate::KUBERNETES_VERSION).hash);
             Some((documents.version_2_protobuf(crate::KUBERNETES_VERSION).to_vec(), tag))
         });
@@ -98,7 +98,7 @@ pub(crate) async fn version_2(documents: &Arc<Documents>, call: &Call) -> Result
         return Ok(tagged_as(HeaderValue::from_static(VERSION_2_SENT), body.into(), &tag, call));
     }
     takes_json(call)?;
-    let found = making(documents, |documents| {
+    let found = generate(documents, |documents| {
         let document = documents.version_2(crate::KUBERNETES_VERSION);
         Some((document.json.clone(), document.hash.clone()))
     });
@@ -114,7 +114,7 @@ fn takes_json(call: &Call) -> Result<(), Status> {
 }
 
 /// Runs `make` on a blocking thread: documents are generated on first request.
-async fn making<T: Send + 'static>(
+async fn generate<T: Send + 'static>(
     documents: &Arc<Documents>,
     make: impl FnOnce(&Documents) -> Option<T> + Send + 'static,
 ) -> Result<T, Status> {
@@ -149,6 +149,6 @@ fn moved(there: &str) -> Reply {
 }
 
 fn expires() -> HeaderValue {
-    let date = httpdate::fmt_http_date(SystemTime::now() + KEPT);
+    let date = httpdate::fmt_http_date(SystemTime::now() + CACHE_LIFETIME);
     HeaderValue::from_str(&date).expect("a date is plain text")
 }

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_begins_where_it_is_told() {
+    fn a_watch_starts_at_the_requested_revision() {
         for (raw, from) in [
             ("", WatchFrom::State(ReadAt::Latest)),
             ("resourceVersion=0", WatchFrom::State(ReadAt::Any)),

@@ -52,7 +52,7 @@ pub(crate) async fn node(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<R
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
         return Err(Status::bad_request("connection upgrades are not supported on this path"));
     }
-    Ok(passed_on(answer))
+    Ok(streamed_reply(answer))
 }
 
 /// Proxies the request to a pod, or to one of the pods of a Service.
@@ -90,7 +90,7 @@ pub(crate) async fn pod(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Resul
                     .headers_mut()
                     .append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
             }
-            Ok(passed_on(below(answer, prefix, &hosts)))
+            Ok(streamed_reply(rewrite_response(answer, prefix, &hosts)))
         }
     }
 }
@@ -153,7 +153,11 @@ fn to_directory(prefix: &str, uri: &Uri) -> Reply {
 }
 
 /// Rewrites the response's redirects and HTML links to point below `prefix`.
-fn below(answer: Response<ResponseBody>, prefix: &str, hosts: &[Option<&str>]) -> Response<ResponseBody> {
+fn rewrite_response(
+    answer: Response<ResponseBody>,
+    prefix: &str,
+    hosts: &[Option<&str>],
+) -> Response<ResponseBody> {
     let (mut parts, body) = answer.into_parts();
     let location = parts.headers.get(header::LOCATION).and_then(|location| location.to_str().ok());
     let elsewhere = location.and_then(|location| headers::relocated(location, prefix, hosts));
@@ -176,9 +180,9 @@ fn below(answer: Response<ResponseBody>, prefix: &str, hosts: &[Option<&str>]) -
 }
 
 /// Streams the response through unchanged.
-fn passed_on(answer: Response<ResponseBody>) -> Reply {
+fn streamed_reply(answer: Response<ResponseBody>) -> Reply {
     let (mut parts, body) = answer.into_parts();
-    headers::end_connection(&mut parts.headers);
+    headers::remove_hop_by_hop(&mut parts.headers);
     let kind = parts.headers.remove(header::CONTENT_TYPE).unwrap_or(TEXT);
     let mut reply = Reply::of(parts.status, kind, Content::Live(body.into_data_stream().boxed()));
     reply.headers = headers::listed(parts.headers);

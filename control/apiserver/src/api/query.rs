@@ -1,9 +1,9 @@
 //! Parses the query string, and converts values by Kubernetes' rules.
 
 /// Maximum number of arguments of an `exec` command; each is a separate parameter.
-pub(crate) const WORDS_MAX: usize = 4096;
+pub(crate) const ARGUMENTS_MAX: usize = 4096;
 /// Parameters beyond this number are ignored.
-const PARAMETERS_MAX: usize = WORDS_MAX + 256;
+const PARAMETERS_MAX: usize = ARGUMENTS_MAX + 256;
 
 /// Decoded parameters in the order in which they were sent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_integer_is_told() {
+    fn a_bad_integer_is_reported() {
         assert_eq!(Query::parse(Some("limit=many")).integer("limit"), Err("many"));
         assert_eq!(Query::parse(Some("limit=")).integer("limit"), Ok(None));
     }

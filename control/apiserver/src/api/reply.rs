@@ -309,9 +309,9 @@ mod tests {
         assert_eq!(warnings(&[&long])[0].len(), WARNING_CHARS_MAX + r#"299 - """#.len());
         // Within 4096 bytes in total, no warning is truncated; beyond that, each is truncated to 256 characters.
         let (one, other) = ("a".repeat(3796), "é".repeat(300));
-        let told = |text: &str| format!("299 - \"{text}\"");
-        assert_eq!(warnings(&[&one, &other[..300]]), [told(&one), told(&other[..300])]);
-        assert_eq!(warnings(&[&one, &other]), [told(&one[..256]), told(&other[..512])]);
+        let header_value = |text: &str| format!("299 - \"{text}\"");
+        assert_eq!(warnings(&[&one, &other[..300]]), [header_value(&one), header_value(&other[..300])]);
+        assert_eq!(warnings(&[&one, &other]), [header_value(&one[..256]), header_value(&other[..512])]);
     }
 
     #[test]

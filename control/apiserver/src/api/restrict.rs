@@ -69,7 +69,7 @@ impl Caller<'_> {
         let object = &*object;
         self.may_grant(kind, namespace, object, None)?;
         let Some(node) = self.identity.node() else { return Ok(()) };
-        keeps_marks(node, kind, object, None)?;
+        check_node_metadata(node, kind, object, None)?;
         let name = object.name();
         let named_after_it = object.get::<Node>().is_some() || object.get::<Lease>().is_some();
         match named_after_it && name != node {
@@ -125,7 +125,7 @@ impl Caller<'_> {
             _ => {}
         }
         if let Some(node) = self.identity.node() {
-            keeps_marks(node, kind, object, Some(stored))?;
+            check_node_metadata(node, kind, object, Some(stored))?;
             self.check_addresses(node, kind, object, Some(stored))?;
         }
         self.may_grant(kind, stored.namespace(), object, Some(stored))
@@ -231,7 +231,7 @@ pub fn is_reserved_node_label(label: &str) -> bool {
 
 /// A node may not change its taints or its reserved labels, which could attract other tenants' pods, nor its pods'
 /// labels, which could attract other pods' traffic.
-fn keeps_marks(
+fn check_node_metadata(
     node: &str,
     kind: &Kind,
     object: &dyn Object,

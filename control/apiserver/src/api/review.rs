@@ -33,7 +33,7 @@ pub(crate) async fn answer(
 ) -> Result<Reply, Status> {
     call.commit()?;
     if !negotiate::takes_objects(call.header(&header::ACCEPT)) {
-        return Err(Status::not_acceptable(&negotiate::ANSWERS));
+        return Err(Status::not_acceptable(&negotiate::RESPONSE_TYPES));
     }
     match question {
         Question::OwnIdentity => {

@@ -30,11 +30,11 @@ use super::reply::{Content, JSON, Reply, TEXT};
 /// Maximum open WebSockets per member; each uses some tens of kilobytes.
 const SOCKETS_MAX: usize = 1024;
 /// Maximum size of incoming messages: clients send only ping and close frames.
-const HEARD_BYTES_MAX: usize = 4 << 10;
+const INCOMING_BYTES_MAX: usize = 4 << 10;
 /// Timeout for a client that stops reading.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for the client's reply to a close frame.
-const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prefix of the subprotocol that contains the client's token.
 const TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
@@ -56,7 +56,7 @@ impl Sockets {
 
     /// Sends the reply over a WebSocket if the client requests one and the reply is a stream; else returns it
     /// unchanged.
-    pub(crate) fn carry(&self, call: &mut Call, reply: Reply) -> Result<Reply, Status> {
+    pub(crate) fn upgrade_if_requested(&self, call: &mut Call, reply: Reply) -> Result<Reply, Status> {
         let (Content::Live(_), Some(accept)) = (&reply.content, accept_key(call)) else { return Ok(reply) };
         let Some(upgrade) = call.upgrade.take() else { return Ok(reply) };
         let (framing, protocol) = agree(&reply.content_type, &call.headers)?;
@@ -83,8 +83,8 @@ impl Sockets {
             let sent = async {
                 let connection = TokioIo::new(upgrade.await?);
                 let config = WebSocketConfig::default()
-                    .max_message_size(Some(HEARD_BYTES_MAX))
-                    .max_frame_size(Some(HEARD_BYTES_MAX));
+                    .max_message_size(Some(INCOMING_BYTES_MAX))
+                    .max_frame_size(Some(INCOMING_BYTES_MAX));
                 let socket = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
                 send(socket, framing, stream).await
             };
@@ -132,7 +132,7 @@ where
     loop {
         // Cancel-safe: both streams retain items that they have not yielded.
         tokio::select! {
-            heard = socket.next() => match heard {
+            incoming = socket.next() => match incoming {
                 None | Some(Err(Error::ConnectionClosed | Error::AlreadyClosed)) => return Ok(()),
                 Some(Err(error)) => return Err(error.into()),
                 // The WebSocket library replies to ping and close frames on the next flush.
@@ -154,7 +154,7 @@ where
                     // Closing the connection before the client's close frame arrives would look like a failure to the
                     // client.
                     let answered = async { while let Some(Ok(_)) = socket.next().await {} };
-                    return Ok(tokio::time::timeout(GOODBYE_TIMEOUT, answered).await?);
+                    return Ok(tokio::time::timeout(CLOSE_TIMEOUT, answered).await?);
                 }
             },
         }

@@ -47,7 +47,7 @@ impl Verb {
     }
 
     /// The verb's label in metrics.
-    pub(crate) fn metric_word(self) -> &'static str {
+    pub(crate) fn metric_label(self) -> &'static str {
         match self {
             Verb::Get => "GET",
             Verb::List => "LIST",

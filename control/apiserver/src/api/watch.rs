@@ -38,7 +38,7 @@ use crate::fairness::Quota;
 /// The initial state is sent in chunks of about this size.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How often a watch rechecks whether its caller is still far over the byte quota.
-const OVERDRAWN_REST: Duration = Duration::from_millis(50);
+const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Watch duration if the client specifies none: upstream's 30 to 60 minutes, spread so that clients do not all
 /// reconnect at once.
 const LIFETIME_SECONDS: std::ops::Range<u64> = 1800..3600;
@@ -75,7 +75,7 @@ pub(crate) async fn watch(
     };
     let events = match events {
         Ok(events) => events,
-        Err(end) => return ended_already(end),
+        Err(end) => return error_reply(end),
     };
     let subject = Subject {
         verb: "WATCH",
@@ -89,7 +89,8 @@ pub(crate) async fn watch(
     let bookmark_every = options.bookmarks.then_some(api.times.bookmark);
     let lives = sleep(lifetime(options.timeout, rand::random()));
     let end = api.shutdown.clone().run_until_cancelled_owned(lives).map(|_| Wakeup::End).boxed();
-    let cut_off = termination::cut_off(api.objects.store().leadership()).map(|()| Wakeup::End).boxed();
+    let partitioned =
+        termination::partitioned(api.objects.store().leadership()).map(|()| Wakeup::End).boxed();
     let outdated = definition.clone().map(|definition| definition.ended().map(|()| Wakeup::Outdated).boxed());
     let watching = ActiveWatch {
         definition,
@@ -101,10 +102,10 @@ pub(crate) async fn watch(
         initial_events_end: options.initial_events_end.then_some(from),
         events,
         bookmark_every,
-        alarms: bookmark_every
+        timers: bookmark_every
             .map(bookmark_after)
             .into_iter()
-            .chain([end, cut_off])
+            .chain([end, partitioned])
             .chain(outdated)
             .collect(),
         columns: Columns::Shown,
@@ -128,7 +129,7 @@ fn lifetime(asked: Option<Duration>, seed: u64) -> Duration {
 
 /// The response for a watch that cannot start: a single ERROR event, as for a running watch, which every client
 /// handles.
-fn ended_already(end: WatchEnd) -> Result<Reply, Status> {
+fn error_reply(end: WatchEnd) -> Result<Reply, Status> {
     match error_frame(end) {
         Some(frame) => {
             let only = stream::once(async { Ok(Bytes::from(frame)) });
@@ -164,7 +165,7 @@ struct ActiveWatch {
     bookmark_every: Option<Duration>,
     /// Timers for the end of the watch and the next bookmark. In this set they are polled only when woken, not for each
     /// event.
-    alarms: FuturesUnordered<BoxFuture<'static, Wakeup>>,
+    timers: FuturesUnordered<BoxFuture<'static, Wakeup>>,
     columns: Columns,
     recent: Arc<EventCache>,
     has_ended: bool,
@@ -263,7 +264,7 @@ impl ActiveWatch {
                     self.has_ended = true;
                 }
                 Wakeup::Bookmark => {
-                    self.alarms.extend(self.bookmark_every.map(bookmark_after));
+                    self.timers.extend(self.bookmark_every.map(bookmark_after));
                     self.write_bookmark(chunk.buffer(), self.events.progress(), Bookmark::Progress);
                 }
                 Wakeup::End => {
@@ -286,7 +287,7 @@ impl ActiveWatch {
         let waiting = tokio::task::unconstrained(self.events.next()).now_or_never();
         match waiting {
             Some(Ok(events)) if !self.is_outdated() => {
-                self.alarms.push(std::future::ready(Wakeup::Outdated).boxed());
+                self.timers.push(std::future::ready(Wakeup::Outdated).boxed());
                 self.push_events(chunk, &events).await
             }
             _ => {
@@ -299,7 +300,7 @@ impl ActiveWatch {
     /// Waits while the caller is far over its byte quota.
     async fn await_room(&mut self) {
         while self.quota.as_ref().is_some_and(|quota| quota.is_overdrawn()) {
-            sleep(OVERDRAWN_REST).await;
+            sleep(QUOTA_POLL_INTERVAL).await;
         }
     }
 
@@ -308,7 +309,7 @@ impl ActiveWatch {
         // Cancel-safe: the store's watch consumes nothing before it returns, and the set retains pending timers.
         tokio::select! {
             events = self.events.next() => Wakeup::Events(events),
-            Some(alarm) = self.alarms.next() => alarm,
+            Some(alarm) = self.timers.next() => alarm,
         }
     }
 
@@ -325,7 +326,7 @@ impl ActiveWatch {
             self.sent.inc();
             Ok(ControlFlow::Continue(()))
         })?;
-        self.initial = (walked != WalkEnd::ToTheEnd).then_some(cursor);
+        self.initial = (walked != WalkEnd::Finished).then_some(cursor);
         Ok(())
     }
 

@@ -30,7 +30,7 @@ impl fmt::Debug for Fairness {
 struct Flow<'a> {
     labels: [(&'static str, String); 2],
     pool: &'a Pool,
-    picture: PoolStats,
+    stats: PoolStats,
 }
 
 impl Fairness {
@@ -40,7 +40,7 @@ impl Fairness {
             for (what, pool) in ["reads", "writes"].into_iter().zip(pools) {
                 let schema = format!("{}-{what}", level.name());
                 let labels = [("priority_level", level.name().to_owned()), ("flow_schema", schema)];
-                flows.push(Flow { labels, pool, picture: pool.picture() });
+                flows.push(Flow { labels, pool, stats: pool.stats() });
             }
         }
         flows
@@ -86,7 +86,7 @@ fn gauges(
     let name = format!("apiserver_flowcontrol_{name}");
     let mut family = encoder.encode_descriptor(&name, help, None, MetricType::Gauge)?;
     for flow in flows {
-        gauge(value(&flow.picture)).encode(family.encode_family(&flow.labels)?)?;
+        gauge(value(&flow.stats)).encode(family.encode_family(&flow.labels)?)?;
     }
     Ok(())
 }
@@ -96,7 +96,7 @@ fn dispatched(encoder: &mut DescriptorEncoder<'_>, flows: &[Flow<'_>]) -> fmt::R
     let help = "Requests dispatched";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for flow in flows {
-        let counter = ConstCounter::new(flow.picture.counts.dispatched);
+        let counter = ConstCounter::new(flow.stats.counts.dispatched);
         counter.encode(family.encode_family(&flow.labels)?)?;
     }
     Ok(())
@@ -107,7 +107,7 @@ fn rejected(encoder: &mut DescriptorEncoder<'_>, flows: &[Flow<'_>]) -> fmt::Res
     let help = "Requests rejected";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for flow in flows {
-        let counts = &flow.picture.counts;
+        let counts = &flow.stats.counts;
         for (reason, count) in
             [("queue-full", counts.full), ("time-out", counts.timed_out), ("memory", counts.memory)]
         {

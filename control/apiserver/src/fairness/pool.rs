@@ -111,7 +111,7 @@ impl Pool {
     }
 
     /// Acquires a seat for a caller, waiting in its queue if necessary.
-    pub(super) async fn seat(self: &Arc<Pool>, caller: u64, patience: Duration) -> Result<Seat, Rejected> {
+    pub(super) async fn seat(self: &Arc<Pool>, caller: u64, max_wait: Duration) -> Result<Seat, Rejected> {
         let turn = match self.enter(caller) {
             Ok(Entered::Seated(seat)) => return Ok(seat),
             Ok(Entered::Queued(turn)) => turn,
@@ -122,7 +122,7 @@ impl Pool {
         };
         let began = Instant::now();
         // Cancel-safe: a seat that was sent but not received is dropped with the channel, which releases it.
-        let seat = match tokio::time::timeout(patience, turn).await {
+        let seat = match tokio::time::timeout(max_wait, turn).await {
             Ok(Ok(seat)) => Ok(seat),
             // Evicted from the queue in favour of a caller with fewer queued requests.
             Ok(Err(_)) => Err(Rejected::Full),
@@ -142,7 +142,7 @@ impl Pool {
         }
     }
 
-    pub(super) fn picture(&self) -> PoolStats {
+    pub(super) fn stats(&self) -> PoolStats {
         let state = self.lock();
         PoolStats {
             seats: self.seats,

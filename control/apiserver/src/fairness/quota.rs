@@ -22,16 +22,21 @@ pub(super) struct Bounds {
     /// Bytes of all callers.
     pub(super) bytes: usize,
     /// Bytes of one caller.
-    pub(super) bytes_of_one: usize,
+    pub(super) bytes_per_caller: usize,
     /// Long-running requests of all callers.
     pub(super) long_running: usize,
     /// Long-running requests of one caller.
-    pub(super) lasting_of_one: usize,
+    pub(super) long_running_per_caller: usize,
 }
 
 impl Default for Bounds {
     fn default() -> Bounds {
-        Bounds { bytes: 256 << 20, bytes_of_one: 128 << 20, long_running: 20_000, lasting_of_one: 15_000 }
+        Bounds {
+            bytes: 256 << 20,
+            bytes_per_caller: 128 << 20,
+            long_running: 20_000,
+            long_running_per_caller: 15_000,
+        }
     }
 }
 
@@ -122,13 +127,13 @@ impl Quota {
         let bounds = &self.sums.bounds;
         let load = |sum: &AtomicIsize| usize::try_from(sum.load(Ordering::Relaxed)).unwrap_or(0);
         let [common, reserved] = self.sums.within_bounds.each_ref().map(load);
-        self.bytes.load(Ordering::Relaxed) < bounds.bytes_of_one
+        self.bytes.load(Ordering::Relaxed) < bounds.bytes_per_caller
             && common.min(common_part(bounds.bytes)) + reserved < self.part(bounds.bytes)
     }
 
     /// Whether the caller's usage is at least twice its limit, so that streams should pause until it reads.
     pub(crate) fn is_overdrawn(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= 2 * self.sums.bounds.bytes_of_one
+        self.bytes.load(Ordering::Relaxed) >= 2 * self.sums.bounds.bytes_per_caller
     }
 
     /// Charges bytes that are already allocated, regardless of limits.
@@ -151,7 +156,7 @@ impl Quota {
 
     /// How many of `bytes`, added to a usage of `below`, are within the per-caller limit.
     fn within_bound(&self, below: usize, bytes: usize) -> isize {
-        self.sums.bounds.bytes_of_one.saturating_sub(below).min(bytes).cast_signed()
+        self.sums.bounds.bytes_per_caller.saturating_sub(below).min(bytes).cast_signed()
     }
 
     fn sum(&self) -> &AtomicIsize {
@@ -173,7 +178,7 @@ impl Quota {
         let own = self.long_running.fetch_add(1, Ordering::Relaxed);
         let all = self.sums.long_running.fetch_add(1, Ordering::Relaxed);
         let counted = LongRunning { quota: Arc::clone(self) };
-        (own < bounds.lasting_of_one && all < self.part(bounds.long_running)).then_some(counted)
+        (own < bounds.long_running_per_caller && all < self.part(bounds.long_running)).then_some(counted)
     }
 
     /// The part of the total limit `all` that callers of this level may use.

@@ -12,7 +12,8 @@ use super::quota::{Bounds, Quotas};
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(3600);
-const BOUNDS: Bounds = Bounds { bytes: 100, bytes_of_one: 60, long_running: 10, lasting_of_one: 6 };
+const BOUNDS: Bounds =
+    Bounds { bytes: 100, bytes_per_caller: 60, long_running: 10, long_running_per_caller: 6 };
 
 fn pool(seats: usize, waiting_max: usize) -> Arc<Pool> {
     Arc::new(Pool::new(seats, waiting_max))
@@ -20,10 +21,10 @@ fn pool(seats: usize, waiting_max: usize) -> Arc<Pool> {
 
 /// Spawns a request for a seat, and returns once it is queued.
 async fn queued(pool: &Arc<Pool>, caller: u64) -> tokio::task::JoinHandle<Result<Seat, Rejected>> {
-    let before = pool.picture().waiting;
+    let before = pool.stats().waiting;
     let own = Arc::clone(pool);
     let waiter = tokio::spawn(async move { own.seat(caller, TIMEOUT).await });
-    while pool.picture().waiting == before {
+    while pool.stats().waiting == before {
         tokio::task::yield_now().await;
     }
     waiter
@@ -63,14 +64,14 @@ async fn turns_go_round_so_that_a_flood_delays_others_by_one() {
     assert!(!other.is_finished());
     drop(one_of_the_flood);
     let seat = other.await.unwrap().expect("the second turn is the other's");
-    assert_eq!(pool.picture().waiting, 19);
+    assert_eq!(pool.stats().waiting, 19);
     drop(seat);
     for waiter in flood {
         waiter.await.unwrap().expect("everybody's turn comes");
     }
-    let picture = pool.picture();
-    assert_eq!((picture.taken, picture.waiting), (0, 0));
-    assert_eq!(picture.counts, Counts { dispatched: 22, ..Counts::default() });
+    let stats = pool.stats();
+    assert_eq!((stats.taken, stats.waiting), (0, 0));
+    assert_eq!(stats.counts, Counts { dispatched: 22, ..Counts::default() });
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,11 +88,11 @@ async fn full_queues_turn_away_whoever_has_most_waiting() {
     let other = tokio::spawn(async move { own.seat(2, TIMEOUT).await });
     let last = flood.pop().expect("four wait");
     assert_eq!(last.await.unwrap().expect_err("its place was taken"), Rejected::Full);
-    assert_eq!(pool.picture().waiting, 4);
+    assert_eq!(pool.stats().waiting, 4);
     drop(seat);
     drop(flood.remove(0).await.unwrap().expect("first in the line"));
     other.await.unwrap().expect("it has its turn");
-    assert_eq!(pool.picture().counts.full, 2);
+    assert_eq!(pool.stats().counts.full, 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -108,7 +109,7 @@ async fn clients_who_have_gone_hold_no_place_and_no_seat() {
     // The queue is full of cancelled requests, which are removed.
     let waits = Arc::clone(&pool);
     let waits = tokio::spawn(async move { waits.seat(4, TIMEOUT).await });
-    while pool.picture().waiting != 1 {
+    while pool.stats().waiting != 1 {
         tokio::task::yield_now().await;
     }
     drop(seat);
@@ -120,7 +121,7 @@ async fn clients_who_have_gone_hold_no_place_and_no_seat() {
         drop(seat);
         leaving.abort();
         drop(leaving.await);
-        assert_eq!(pool.picture().taken, 0);
+        assert_eq!(pool.stats().taken, 0);
     }
 }
 
@@ -132,9 +133,9 @@ async fn seats_are_never_more_than_there_are_whoever_comes_and_goes() {
         let pool = Arc::clone(&pool);
         workers.push(tokio::spawn(async move {
             for round in 0..200_u64 {
-                let patience = if (caller + round) % 3 == 0 { Duration::ZERO } else { TIMEOUT };
-                let seat = pool.seat(caller % 5, patience).await;
-                assert!(pool.picture().taken <= 4);
+                let max_wait = if (caller + round) % 3 == 0 { Duration::ZERO } else { TIMEOUT };
+                let seat = pool.seat(caller % 5, max_wait).await;
+                assert!(pool.stats().taken <= 4);
                 tokio::task::yield_now().await;
                 drop(seat);
             }
@@ -143,13 +144,13 @@ async fn seats_are_never_more_than_there_are_whoever_comes_and_goes() {
     for worker in workers {
         worker.await.unwrap();
     }
-    let picture = pool.picture();
-    assert_eq!(picture.taken, 0, "{picture:?}");
+    let stats = pool.stats();
+    assert_eq!(stats.taken, 0, "{stats:?}");
 }
 
 #[test]
 fn bytes_are_held_until_the_answer_is_taken() {
-    let quotas = Quotas::new(Bounds { bytes: 4000, bytes_of_one: 2000, ..BOUNDS });
+    let quotas = Quotas::new(Bounds { bytes: 4000, bytes_per_caller: 2000, ..BOUNDS });
     let quota = quotas.of("jane", Level::Users);
     let answer = quota.counted(Bytes::from(vec![b'a'; 2000]));
     assert!(!quota.has_room());
@@ -207,7 +208,7 @@ async fn a_flood_of_writes_leaves_reads_and_other_levels_alone() {
     );
     let mut flood = Vec::new();
     let pool = fairness.pool(Level::Users, RequestClass::Write);
-    for _ in 0..pool.picture().seats {
+    for _ in 0..pool.stats().seats {
         flood.push(pool.seat(user.key(), TIMEOUT).await.expect("free"));
     }
     let run = async |quota: &Quota, share| fairness.run(quota, share, TIMEOUT, async { Ok(1) }).await;
@@ -218,14 +219,14 @@ async fn a_flood_of_writes_leaves_reads_and_other_levels_alone() {
     let stuck = std::future::pending::<Result<(), Status>>();
     let late = fairness.run(&node, RequestClass::Read, Duration::from_millis(5), stuck).await;
     assert_eq!(late.expect_err("too slow").code, 504);
-    let held = user.hold(Bounds::default().bytes_of_one);
+    let held = user.hold(Bounds::default().bytes_per_caller);
     assert_eq!(run(&user, RequestClass::Read).await.expect_err("too much is held").code, 429);
     drop(held);
     assert_eq!(run(&user, RequestClass::Read).await, Ok(1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_finds_the_queues_full_is_not_told_at_once_and_holds_no_place_meanwhile() {
+async fn rejection_for_full_queues_is_delayed_and_holds_no_queue_slot() {
     let fairness = Fairness::new(Limits { reads: 1, writes: 1 });
     let user = fairness.quota(&Identity::named("jane", &[AUTHENTICATED]));
     let pool = fairness.pool(Level::Users, RequestClass::Write);
@@ -235,6 +236,6 @@ async fn who_finds_the_queues_full_is_not_told_at_once_and_holds_no_place_meanwh
     }
     let mut refused = std::pin::pin!(fairness.run(&user, RequestClass::Write, TIMEOUT, async { Ok(()) }));
     assert!(refused.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-    assert_eq!((pool.picture().counts.full, pool.picture().waiting), (1, WAITING_PER_SEAT));
+    assert_eq!((pool.stats().counts.full, pool.stats().waiting), (1, WAITING_PER_SEAT));
     assert_eq!(refused.await.expect_err("full").code, 429);
 }

@@ -13,7 +13,7 @@ use super::super::call::Call;
 use super::super::reply::{Content, Reply};
 use super::super::route::Route;
 use super::super::timeout::time_allowed;
-use super::{headers, passed_on, switched};
+use super::{headers, streamed_reply, switched};
 use crate::fairness::too_many_requests;
 
 /// The extension server that a route belongs to, if any.
@@ -66,7 +66,7 @@ pub(crate) async fn forward(api: &Api, backend: &Backend, call: &mut Call) -> Re
             Err(Status::internal("the aggregated API switched protocols without an upgrade request"))
         }
         _ => {
-            let mut reply = passed_on(response);
+            let mut reply = streamed_reply(response);
             if let Content::Live(body) = reply.content {
                 reply.content =
                     Content::Live(body.take_until(api.shutdown.clone().cancelled_owned()).boxed());

@@ -6,7 +6,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 pub(super) const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
 /// Hop-by-hop headers, in addition to those that `Connection` lists.
-const OF_CONNECTION: [HeaderName; 9] = [
+const HOP_BY_HOP: [HeaderName; 9] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -19,19 +19,19 @@ const OF_CONNECTION: [HeaderName; 9] = [
 ];
 
 /// Prefixes of the headers that assert or impersonate an identity.
-const OF_IDENTITY: [&str; 2] = ["impersonate-", "x-remote-"];
+const IDENTITY_PREFIXES: [&str; 2] = ["impersonate-", "x-remote-"];
 
 /// The headers of a request that a pod may see.
 pub(super) fn for_pod(headers: &HeaderMap, upgrades: bool) -> HeaderMap {
     let mut out = headers.clone();
-    end_connection(&mut out);
+    remove_hop_by_hop(&mut out);
     // This server reads the body, so it has already sent `100 Continue`.
     for name in [header::AUTHORIZATION, header::EXPECT] {
         out.remove(name);
     }
     let of_identity: Vec<HeaderName> = out
         .keys()
-        .filter(|name| OF_IDENTITY.iter().any(|own| name.as_str().starts_with(own)))
+        .filter(|name| IDENTITY_PREFIXES.iter().any(|own| name.as_str().starts_with(own)))
         .cloned()
         .collect();
     for name in of_identity {
@@ -50,7 +50,7 @@ pub(super) fn for_pod(headers: &HeaderMap, upgrades: bool) -> HeaderMap {
 }
 
 /// Removes hop-by-hop headers.
-pub(super) fn end_connection(headers: &mut HeaderMap) {
+pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
         .iter()
@@ -58,7 +58,7 @@ pub(super) fn end_connection(headers: &mut HeaderMap) {
         .flat_map(|value| value.split(','))
         .filter_map(|name| name.trim().parse().ok())
         .collect();
-    for name in named.iter().chain(&OF_CONNECTION) {
+    for name in named.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
     }
 }

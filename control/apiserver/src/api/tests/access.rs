@@ -342,9 +342,9 @@ async fn a_node_learns_no_more_of_secrets_than_their_names() {
     assert_eq!(send(&member, &node, Method::GET, all, &Value::Null, &[]).await.code, 403);
     let accept = [("accept", "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1")];
     let listed = send(&member, &node, Method::GET, all, &Value::Null, &accept).await.json();
-    let told: Vec<&String> =
+    let fields: Vec<&String> =
         listed["items"][0]["metadata"].as_object().expect("it is listed").keys().collect();
-    assert_eq!(told, ["name", "namespace", "resourceVersion", "uid"]);
+    assert_eq!(fields, ["name", "namespace", "resourceVersion", "uid"]);
 
     let status = async |ip: &str| {
         let pod = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"podIP": ip}});

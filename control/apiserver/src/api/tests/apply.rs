@@ -206,12 +206,13 @@ async fn status_and_scale_are_applied_through_their_own_paths() {
     assert_eq!(scaled.json()["spec"]["replicas"], 4, "{}", scaled.text());
     let status = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
         "status": {"conditions": [{"type": "Odd", "status": "True", "lastUpdateTime": null}]}});
-    let told = apply_text(&member, &format!("{path}/status?fieldManager=teller"), &status.to_string()).await;
-    assert_eq!(told.code, 200, "{}", told.text());
-    let told = told.json();
-    assert_eq!(told["spec"]["replicas"], 4);
-    assert_eq!(told["status"]["conditions"][0]["type"], "Odd");
-    assert_eq!(owners(&told), ["helm Apply", "hpa Apply", "teller Apply"]);
+    let with_status =
+        apply_text(&member, &format!("{path}/status?fieldManager=teller"), &status.to_string()).await;
+    assert_eq!(with_status.code, 200, "{}", with_status.text());
+    let with_status = with_status.json();
+    assert_eq!(with_status["spec"]["replicas"], 4);
+    assert_eq!(with_status["status"]["conditions"][0]["type"], "Odd");
+    assert_eq!(owners(&with_status), ["helm Apply", "hpa Apply", "teller Apply"]);
     let back = apply_text(&member, &format!("{path}?fieldManager=helm"), &web.to_string()).await;
     assert!(
         back.status().ends_with("conflict with \"hpa\" with subresource \"scale\": .spec.replicas"),

@@ -140,7 +140,7 @@ async fn fixed_routes_ignore_a_trailing_slash_and_fail_with_a_status() {
 }
 
 #[tokio::test]
-async fn health_is_told_in_upstreams_form() {
+async fn health_is_reported_in_upstreams_format() {
     let member = Member::start().await;
     let ready = member.get("/readyz").await;
     assert_eq!((ready.code, ready.text().as_str()), (200, "ok"));
@@ -168,7 +168,7 @@ async fn health_is_told_in_upstreams_form() {
 }
 
 #[tokio::test]
-async fn strangers_see_health_and_version_only() {
+async fn anonymous_callers_see_health_and_version_only() {
     let member = Member::start().await;
     for (path, code) in
         [("/version", 200), ("/readyz", 200), ("/api", 403), ("/metrics", 403), ("/api/v1/pods", 403)]

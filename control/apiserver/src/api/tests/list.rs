@@ -103,7 +103,7 @@ async fn an_object_is_read_as_it_is_now_whatever_older_version_is_named() {
 }
 
 #[tokio::test]
-async fn whoever_is_turned_away_is_told_when_to_come_again() {
+async fn a_rejected_request_gets_retry_after() {
     let member = Member::start().await;
     // Simulates unread responses that exceed the caller's byte quota.
     let held = member.api.fairness.quota(&Identity::control_plane()).hold(1 << 30);
@@ -209,7 +209,7 @@ async fn tables_and_metadata_are_made_on_request() {
 }
 
 #[tokio::test]
-async fn unknown_paths_and_methods_are_told() {
+async fn unknown_paths_and_methods_are_reported() {
     let member = Member::start().await;
     for (method, path, expected) in [
         (

@@ -85,7 +85,7 @@ async fn what_was_written_is_a_table_for_those_who_ask_for_one() {
 }
 
 #[tokio::test]
-async fn fields_that_are_unknown_or_come_twice_are_told_refused_or_ignored() {
+async fn unknown_and_duplicate_fields_are_reported_rejected_or_ignored() {
     let member = Member::start().await;
     let made = member.config_map("a", json!({})).await;
     let put = async |validation: &str| {
@@ -97,8 +97,10 @@ async fn fields_that_are_unknown_or_come_twice_are_told_refused_or_ignored() {
     let why = r#"strict decoding error: duplicate field "data.k", unknown field "date""#;
     assert!(refused.starts_with("400 BadRequest: ") && refused.ends_with(why), "{refused}");
     assert_eq!(member.get(MAP).await.json(), made);
-    let told = [r#"299 - "duplicate field \"data.k\"""#, r#"299 - "unknown field \"date\"""#];
-    for (validation, warnings) in [("Warn", &told[..]), ("", &told), ("Ignore", &[])] {
+    let expected_warnings = [r#"299 - "duplicate field \"data.k\"""#, r#"299 - "unknown field \"date\"""#];
+    for (validation, warnings) in
+        [("Warn", &expected_warnings[..]), ("", &expected_warnings), ("Ignore", &[])]
+    {
         let answer = put(validation).await;
         assert_eq!((answer.code, &answer.json()["data"]), (200, &json!({"k": "2"})), "{validation}");
         assert_eq!(answer.warnings(), warnings, "{validation}");
@@ -134,8 +136,10 @@ async fn fields_of_bodies_that_are_not_stored_are_checked_too() {
         let refused = send("fieldValidation=Strict").await.status();
         let why = format!("strict decoding error: {found}");
         assert!(refused.starts_with("400 BadRequest: ") && refused.ends_with(&why), "{path}: {refused}");
-        let told = format!("299 - {found:?}");
-        for (query, warnings) in [("dryRun=All", &[&*told][..]), ("dryRun=All&fieldValidation=Ignore", &[])] {
+        let expected_warnings = format!("299 - {found:?}");
+        for (query, warnings) in
+            [("dryRun=All", &[&*expected_warnings][..]), ("dryRun=All&fieldValidation=Ignore", &[])]
+        {
             let answer = send(query).await;
             assert!(matches!(answer.code, 200 | 201), "{path}?{query}: {}", answer.text());
             assert_eq!(answer.warnings(), warnings, "{path}?{query}");

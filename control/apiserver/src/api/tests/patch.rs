@@ -234,7 +234,7 @@ async fn yaml_bodies_are_read_too() {
 }
 
 #[tokio::test]
-async fn every_patch_of_a_kind_without_effect_is_told_so() {
+async fn every_patch_of_a_kind_without_effect_gets_a_warning() {
     let member = Member::start().await;
     let path = "/api/v1/namespaces/default/podtemplates/web?fieldManager=test";
     let template = json!({"apiVersion": "v1", "kind": "PodTemplate", "metadata": {"name": "web"},

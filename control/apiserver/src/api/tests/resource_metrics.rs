@@ -117,7 +117,7 @@ async fn a_nodes_own_server_is_asked_through_the_api() {
     ] {
         assert_eq!(member.get(path).await.text(), want);
     }
-    let stranger = Identity { user: "eve".to_owned(), ..Identity::default() };
-    assert_eq!(member.get_by(stranger, "/api/v1/nodes/n/proxy/metrics").await.code, 403);
+    let unauthorized = Identity { user: "eve".to_owned(), ..Identity::default() };
+    assert_eq!(member.get_by(unauthorized, "/api/v1/nodes/n/proxy/metrics").await.code, 403);
     assert_eq!(member.get("/api/v1/nodes/none/proxy/metrics").await.code, 404);
 }

@@ -79,7 +79,7 @@ async fn racing_services_never_share_an_address() {
 }
 
 #[tokio::test]
-async fn a_full_range_is_told() {
+async fn a_full_range_is_reported() {
     let member = Member::start().await;
     let bodies: Vec<Value> = (0..254).map(|index| service(&format!("s{index}"), json!({}))).collect();
     futures::future::join_all(bodies.iter().map(|body| member.created(SERVICES, body))).await;

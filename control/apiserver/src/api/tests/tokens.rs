@@ -49,9 +49,9 @@ async fn a_token_is_its_account() {
     member.created(&format!("{rbac}/rolebindings"), &binding).await;
     assert_eq!(with_token(&member, &token, "/api/v1/namespaces/default/pods").await.code, 200);
 
-    let told = review(&member, &token, &[]).await;
-    assert_eq!(told["authenticated"], true);
-    assert_eq!(told["user"]["username"], "system:serviceaccount:default:robot");
+    let reviewed = review(&member, &token, &[]).await;
+    assert_eq!(reviewed["authenticated"], true);
+    assert_eq!(reviewed["user"]["username"], "system:serviceaccount:default:robot");
     assert_eq!(member.post(REVIEWS, &json!({"spec": {"token": ""}})).await.code, 400);
     for garbage in ["x", "a.b.c"] {
         assert_eq!(with_token(&member, garbage, "/version").await.status(), "401 Unauthorized: Unauthorized");

@@ -120,7 +120,7 @@ async fn an_update_that_names_no_version_is_refused_by_the_kinds_that_declare_it
 }
 
 #[tokio::test]
-async fn a_job_that_has_not_started_may_be_placed_anew_but_not_told_to_do_something_else() {
+async fn an_unstarted_job_may_change_its_placement_but_not_its_work() {
     let (member, jobs) = (Member::start().await, "/apis/batch/v1/namespaces/default/jobs");
     let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]});
     let job = json!({"metadata": {"name": "a"}, "spec": {"suspend": true, "template": {"spec": pod}}});

@@ -105,7 +105,7 @@ async fn a_watch_ends_when_its_time_is_over_with_a_last_bookmark() {
 }
 
 #[tokio::test]
-async fn a_watch_without_news_is_told_again_and_again_how_far_it_has_come() {
+async fn an_idle_watch_gets_periodic_bookmarks() {
     let bookmark = Duration::from_millis(5);
     let member = Member::start_with_times(Timeouts { bookmark, ..Timeouts::default() }).await;
     let made = member.config_map("a", json!({})).await;

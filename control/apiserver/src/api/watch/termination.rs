@@ -17,7 +17,7 @@ use tokio::sync::watch;
 const LEADERLESS: Duration = Duration::from_secs(10);
 
 /// Returns when this member may be missing changes.
-pub(super) async fn cut_off(mut leadership: watch::Receiver<Leadership>) {
+pub(super) async fn partitioned(mut leadership: watch::Receiver<Leadership>) {
     while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
         let found = async { leadership.wait_for(|now| now.leader.is_some()).await.is_ok() };
         if tokio::time::timeout(LEADERLESS, found).await.is_err() {

@@ -118,7 +118,7 @@ async fn rollout_history_is_read_from_the_replica_sets_of_a_deployment() {
     let deployment = member.get_as(&format!("{DEPLOYMENTS}/web"), TYPED).await.json();
     assert_eq!(deployment["spec"]["selector"]["matchLabels"], json!({"app": "web"}));
     let found = member.get_as(&format!("{sets}?labelSelector=app%3Dweb"), TYPED).await.json();
-    let told: Vec<Value> = each(&found["items"])
+    let summaries: Vec<Value> = each(&found["items"])
         .map(|set| {
             let (metadata, template) = (&set["metadata"], &set["spec"]["template"]);
             let said = &metadata["annotations"];
@@ -130,7 +130,7 @@ async fn rollout_history_is_read_from_the_replica_sets_of_a_deployment() {
             ])
         })
         .collect();
-    assert_eq!(told, [json!([uid, "1", "one", "one"]), json!([uid, "2", "two", "two"])]);
+    assert_eq!(summaries, [json!([uid, "1", "one", "one"]), json!([uid, "2", "two", "two"])]);
 }
 
 #[tokio::test]
