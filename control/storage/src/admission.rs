@@ -65,7 +65,7 @@ pub(crate) fn before_mutation(
     seed: u32,
 ) -> Result<(), Status> {
     if kind.namespaced() {
-        living_namespace(snapshot, kind, object)?;
+        require_active_namespace(snapshot, kind, object)?;
     }
     if let Some(fill_in) = hooks::of(kind).fill_in.filter(|_| !kind.is_given_values) {
         fill_in(&Write { policy, snapshot, kind, seed }, object).ok();
@@ -83,7 +83,7 @@ pub(crate) fn create(
 ) -> Result<Additions, Status> {
     let mut additions = Additions::default();
     if kind.namespaced() {
-        additions.compares.push(living_namespace(snapshot, kind, object)?);
+        additions.compares.push(require_active_namespace(snapshot, kind, object)?);
     }
     additions.compares.extend(definitions::unchanged(snapshot, kind, object, None)?);
     let (hooks, write) = (hooks::of(kind), Write { policy, snapshot, kind, seed });
@@ -145,7 +145,11 @@ fn check(
 }
 
 /// Rejects new objects in a namespace that does not exist or is terminating.
-fn living_namespace(snapshot: &Snapshot, kind: &Kind, object: &dyn Object) -> Result<Compare, Status> {
+fn require_active_namespace(
+    snapshot: &Snapshot,
+    kind: &Kind,
+    object: &dyn Object,
+) -> Result<Compare, Status> {
     let (namespaces, name) = (registry::kind_of::<Namespace>(), object.namespace());
     let key = namespaces.key("", name);
     let Some(entry) = snapshot.get(&key) else { return Err(Status::not_found(&**namespaces, name)) };

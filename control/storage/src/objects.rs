@@ -275,7 +275,7 @@ impl Objects {
 
     /// The state for the next attempt after attempt `tried` conflicted at `newer`. Only one of many concurrent writers
     /// wins each round, so later attempts back off for a random time.
-    async fn give_way(&self, tried: usize, newer: Snapshot) -> Snapshot {
+    async fn back_off(&self, tried: usize, newer: Snapshot) -> Snapshot {
         if tried < TRIES_AT_ONCE {
             return newer;
         }

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zones_without_a_file_are_unknown_and_no_name_leads_out_of_the_folder() {
+    fn zones_without_a_file_are_unknown_and_no_name_escapes_the_directory() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("secret"), "no zone").unwrap();
         let inner = directory.path().join("inner");

@@ -19,7 +19,7 @@ pub(super) fn refuse_first(kind: &Kind, pod: &Pod) -> Result<(), Status> {
     if added(pod, None).next().is_some() {
         errors.forbidden(&SPEC.child("ephemeralContainers"), "cannot be set on create");
     }
-    told(kind, pod, &errors)
+    invalid_if_any(kind, pod, &errors)
 }
 
 /// Rejects containers that were added since `old` and cannot run.
@@ -30,10 +30,10 @@ pub(super) fn refuse(snapshot: &Snapshot, kind: &Kind, pod: &Pod, old: &Pod) -> 
     let name = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
     let node =
         snapshot.get(&registry::kind_of::<Node>().key("", name)).map(try_decode::<Node>).transpose()?;
-    told(kind, pod, &faults(pod, old, node.as_ref()))
+    invalid_if_any(kind, pod, &faults(pod, old, node.as_ref()))
 }
 
-fn told(kind: &Kind, pod: &Pod, errors: &FieldErrors) -> Result<(), Status> {
+fn invalid_if_any(kind: &Kind, pod: &Pod, errors: &FieldErrors) -> Result<(), Status> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid(kind, name, errors)) }
 }

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_too_much_or_too_little_is_told() {
+    fn requests_outside_the_limits_are_rejected() {
         let one = |resources: Value| vec![resources];
         for (item, resources, expected) in [
             (json!({"type": "Container", "max": {"cpu": "1"}}), one(json!({"limits": {"cpu": "1"}})), ""),

@@ -14,7 +14,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::chain::{Attributes, Operation, Phases};
-use super::managed_fields::put_together;
+use super::managed_fields::with_managed_fields;
 use super::{Change, Commit, Objects, Written, typed};
 use crate::stored::try_decode;
 
@@ -75,7 +75,7 @@ impl Objects {
             let mut bound = try_decode::<Pod>(stored)?;
             binding::bind(&mut bound, &(&binding).into(), Timestamp::now())?;
             let account = resource::split(&stored.value).managed;
-            let value = put_together(Typed(bound).to_stored(), account)?;
+            let value = with_managed_fields(Typed(bound).to_stored(), account)?;
             let compares = vec![Compare::Modified(key.clone(), stored.modified)];
             let txn = Txn { compares, ops: vec![Op::Put(key, value)] };
             if self.propose(txn).await?.failed.is_none() {

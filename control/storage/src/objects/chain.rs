@@ -202,7 +202,10 @@ impl Objects {
     /// The initial state for a write, and whether it is the newest. A local snapshot normally suffices, since
     /// rejections are rechecked and commits are conditional. A dry run never commits, and a retry would call webhooks
     /// twice, so these use the newest state.
-    pub(super) async fn first_look(&self, attributes: &Attributes<'_>) -> Result<(Snapshot, bool), Status> {
+    pub(super) async fn initial_state(
+        &self,
+        attributes: &Attributes<'_>,
+    ) -> Result<(Snapshot, bool), Status> {
         let snapshot = self.store.snapshot();
         let phases = self.phases(&snapshot, attributes);
         let calls_out =

@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use super::Objects;
 use super::chain::to_json;
-use super::managed_fields::put_together;
+use super::managed_fields::with_managed_fields;
 use crate::admission::definitions::storage_changes;
 use crate::stored::{corrupt, try_decode};
 
@@ -231,5 +231,8 @@ fn encode(kind: &Kind, object: &Value, original: &[u8]) -> Result<Bytes, Status>
     let invalid = |status| {
         Status::internal(format!("conversion webhook for {} returned an invalid object: {status}", kind.kind))
     };
-    put_together(kind.decode_value(object).map_err(invalid)?.to_stored(), resource::split(original).managed)
+    with_managed_fields(
+        kind.decode_value(object).map_err(invalid)?.to_stored(),
+        resource::split(original).managed,
+    )
 }

@@ -10,7 +10,7 @@ use isopod_spec::status::Status;
 use k8s_openapi::jiff::Timestamp;
 
 use super::chain::{Attributes, Operation};
-use super::managed_fields::put_together;
+use super::managed_fields::with_managed_fields;
 use super::{Commit, Objects, Ownership, TRIES_MAX, Written, at_revision, new_uid};
 use crate::admission::{self, Additions};
 
@@ -57,7 +57,7 @@ impl Objects {
     ) -> Result<Written, Status> {
         let attributes =
             Attributes { kind, subresource: "", operation: Operation::Create, namespace, name: "", commit };
-        let (mut snapshot, mut is_current) = self.first_look(&attributes).await?;
+        let (mut snapshot, mut is_current) = self.initial_state(&attributes).await?;
         // Managed fields of the object as the client sent it: a retry may start from values that the server generated.
         let account = OnceLock::new();
         if self.phases(&snapshot, &attributes).mutates {
@@ -173,7 +173,9 @@ impl Objects {
             })
             .and_then(|()| admission::create(&self.policy, snapshot, kind, object.as_mut(), rand::random()))
             .and_then(|additions| write::validate_create(kind, object.as_ref()).map(|()| additions))
-            .and_then(|additions| put_together(object.to_stored(), account).map(|value| (additions, value)));
+            .and_then(|additions| {
+                with_managed_fields(object.to_stored(), account).map(|value| (additions, value))
+            });
         match ready {
             Ok((additions, value)) => {
                 let key = kind.key(namespace, object.name()).into();

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use super::chain::{Attributes, Operation, Phases};
 use super::convert::Conversion;
-use super::managed_fields::put_together;
+use super::managed_fields::with_managed_fields;
 use super::{Commit, Objects, TRIES_MAX, at_revision, decode_stored};
 use crate::admission;
 
@@ -86,7 +86,7 @@ impl Objects {
         let key = Bytes::from(kind.key(namespace, name));
         let attributes =
             Attributes { kind, subresource: "", operation: Operation::Delete, namespace, name, commit };
-        let (mut snapshot, mut is_current) = self.first_look(&attributes).await?;
+        let (mut snapshot, mut is_current) = self.initial_state(&attributes).await?;
         for tried in 0..TRIES_MAX {
             let Some(entry) = snapshot.get(&key) else {
                 if is_current {
@@ -123,7 +123,7 @@ impl Objects {
                 }
                 Step::Mark(object) => {
                     let account = resource::split(&entry.value).managed;
-                    deleted.value = put_together(object.to_stored(), account)?;
+                    deleted.value = with_managed_fields(object.to_stored(), account)?;
                     deleted.object = object;
                     let conversion = self.conversion(&snapshot, kind);
                     let stored = self.convert_to_storage(conversion.as_deref(), kind, &deleted.value).await?;
@@ -140,7 +140,7 @@ impl Objects {
                 deleted.object = at_revision(deleted.object, Some(response.revision));
                 return Ok(deleted);
             }
-            (snapshot, is_current) = (self.give_way(tried, self.caught_up(&response).await?).await, true);
+            (snapshot, is_current) = (self.back_off(tried, self.caught_up(&response).await?).await, true);
         }
         Err(Status::server_timeout(&**kind, "delete", 1))
     }
@@ -283,7 +283,7 @@ fn is_held(object: &dyn Object) -> bool {
 }
 
 /// Whether the update from `old` to `object` removes the last thing that blocked the object's deletion.
-pub(super) fn may_vanish(old: &dyn Object, object: &dyn Object) -> bool {
+pub(super) fn unblocks_removal(old: &dyn Object, object: &dyn Object) -> bool {
     let meta = old.meta();
     meta.deletion_timestamp.is_some()
         && meta.deletion_grace_period_seconds.unwrap_or(0) == 0

@@ -24,11 +24,11 @@ mod tests {
 
     #[test]
     fn only_a_write_that_did_not_happen_is_to_be_repeated() {
-        let told = |error| {
+        let code_and_retry = |error| {
             let status = propose_failed(&error);
             (status.code, status.retry_after_seconds())
         };
-        assert_eq!(told(ProposeError::NoLeader), (503, Some(1)));
-        assert_eq!(told(ProposeError::Unknown), (503, None));
+        assert_eq!(code_and_retry(ProposeError::NoLeader), (503, Some(1)));
+        assert_eq!(code_and_retry(ProposeError::Unknown), (503, None));
     }
 }

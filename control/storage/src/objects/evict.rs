@@ -18,7 +18,7 @@ const DISRUPTED_MAX: usize = 2000;
 /// The retry delay for a recently changed budget whose status is not yet updated.
 const RETRY_SECONDS: u32 = 10;
 /// No `Retry-After`: it is unknown when the budget will allow an eviction, and the client would wait silently in vain.
-const NO_TIME: u32 = 0;
+const NO_RETRY_AFTER: u32 = 0;
 const VIOLATES: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
 /// A budget's decision on an eviction.
@@ -133,14 +133,14 @@ fn judge(pod: &Pod, budgets: &[PodDisruptionBudget], now: Timestamp) -> Verdict 
     }
     if status.disrupted_pods.as_ref().is_some_and(|pods| pods.len() > DISRUPTED_MAX) {
         let why = format!("DisruptedPods map too big for {name}: too many evictions not confirmed");
-        return Verdict::Refused(refusal(&why, NO_TIME));
+        return Verdict::Refused(refusal(&why, NO_RETRY_AFTER));
     }
     let allowed = status.disruptions_allowed.unwrap_or(0);
     if allowed <= 0 {
         let (desired, current) = (status.desired_healthy.unwrap_or(0), status.current_healthy.unwrap_or(0));
         let why =
             format!("The disruption budget {name} needs {desired} healthy pods and has {current} currently");
-        return Verdict::Refused(refusal(&why, NO_TIME));
+        return Verdict::Refused(refusal(&why, NO_RETRY_AFTER));
     }
     let mut charged = budget.clone();
     let status = charged.status.get_or_insert_default();

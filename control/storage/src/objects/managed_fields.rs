@@ -117,7 +117,7 @@ fn text(json: &[u8]) -> &str {
 }
 
 /// The stored form of an object with its managed fields; 413 if the object exceeds the size limit.
-pub(super) fn put_together(plain: Vec<u8>, account: Option<&str>) -> Result<Bytes, Status> {
+pub(super) fn with_managed_fields(plain: Vec<u8>, account: Option<&str>) -> Result<Bytes, Status> {
     if plain.len() > OBJECT_BYTES_MAX {
         return Err(Status::too_large(OBJECT_BYTES_MAX));
     }

@@ -8,8 +8,8 @@ use isopod_spec::resource::{self, Handler, Kind, Object, Target, write};
 use isopod_spec::status::Status;
 
 use super::chain::{Attributes, Operation, Phases};
-use super::delete::may_vanish;
-use super::managed_fields::{Sent, Stored, managed_fields_of_changed, put_together};
+use super::delete::unblocks_removal;
+use super::managed_fields::{Sent, Stored, managed_fields_of_changed, with_managed_fields};
 use super::{Commit, Objects, Ownership, TRIES_MAX, Written, at_revision};
 use crate::admission::{self, Additions};
 use crate::stored::corrupt;
@@ -131,7 +131,7 @@ impl Objects {
         make: &mut Make<'_>,
     ) -> Result<Written, Status> {
         let key = change.kind.key(change.namespace, change.name);
-        let (mut snapshot, mut is_current) = self.first_look(&change.attributes()).await?;
+        let (mut snapshot, mut is_current) = self.initial_state(&change.attributes()).await?;
         for tried in 0..TRIES_MAX {
             let Some(entry) = snapshot.get(&key) else {
                 if is_current {
@@ -152,7 +152,7 @@ impl Objects {
             let committed = self.commit(change, &snapshot, &key, entry, decided).await?;
             match committed {
                 Ok(written) => return Ok(written),
-                Err(newer) => (snapshot, is_current) = (self.give_way(tried, newer).await, true),
+                Err(newer) => (snapshot, is_current) = (self.back_off(tried, newer).await, true),
             }
         }
         Err(Status::server_timeout(&**change.kind, "update", 1))
@@ -201,7 +201,7 @@ impl Objects {
             Box::pin(self.validate(attributes, &request)).await?;
         }
         let value = self.stored_form(change, object.as_ref(), sent, &ownership, &stored)?;
-        let step = if may_vanish(old.as_ref(), object.as_ref()) {
+        let step = if unblocks_removal(old.as_ref(), object.as_ref()) {
             Step::Remove(admission::delete(snapshot, kind, old.as_ref()))
         } else if value == entry.value && !is_outdated {
             Step::Unchanged
@@ -251,7 +251,7 @@ impl Objects {
         let writer = self.writer(change.kind, change.target);
         let account =
             managed_fields_of_changed(&writer, change.kind, sent, ownership, stored, (object, &plain));
-        put_together(plain, account.as_deref())
+        with_managed_fields(plain, account.as_deref())
     }
 
     /// `Err` is the state after a conflicting write.

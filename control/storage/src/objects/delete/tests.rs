@@ -141,8 +141,8 @@ fn a_namespace_is_held_by_its_content() {
     let phase = marked.get::<Namespace>().and_then(|own| own.status.clone()).and_then(|status| status.phase);
     assert_eq!(phase.as_deref(), Some("Terminating"));
     let meta = json!({"name": "n", "deletionTimestamp": after(0), "deletionGracePeriodSeconds": 0});
-    assert!(!may_vanish(marked.as_ref(), &namespace(meta.clone(), json!(["kubernetes"]))));
-    assert!(may_vanish(marked.as_ref(), &namespace(meta, json!([]))));
+    assert!(!unblocks_removal(marked.as_ref(), &namespace(meta.clone(), json!(["kubernetes"]))));
+    assert!(unblocks_removal(marked.as_ref(), &namespace(meta, json!([]))));
 }
 
 #[test]
