@@ -150,7 +150,7 @@ impl Access {
         attributes: &Attributes<'_>,
     ) -> Result<Decision, Status> {
         // The escalation check runs later and cannot wait, so requests that grant permissions confirm the state first.
-        if !attributes.hands_on_rights() && self.allows(identity, attributes) {
+        if !attributes.grants_permissions() && self.allows(identity, attributes) {
             return Ok(Decision::Allow);
         }
         if identity.user == ANONYMOUS {

@@ -18,7 +18,7 @@ pub enum Attributes<'a> {
 
 impl Attributes<'_> {
     /// Whether the request may grant permissions: a write of a role or a binding.
-    pub(crate) fn hands_on_rights(&self) -> bool {
+    pub(crate) fn grants_permissions(&self) -> bool {
         matches!(
             self,
             Attributes::Resource(ResourceAttributes { verb: "create" | "update" | "patch", group, .. })

@@ -29,7 +29,7 @@ pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Longer tokens are rejected without parsing.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 /// Capacity of the cache of verified tokens.
-const REMEMBERED_MAX: usize = 8192;
+const CACHED_MAX: usize = 8192;
 
 /// Why a token is rejected. Callers learn only that it was rejected; a TokenReview reports the reason to authorized
 /// users.
@@ -59,7 +59,7 @@ pub enum Refused {
 pub struct Tokens {
     key: SigningKey,
     /// Claims of tokens with a verified signature. Never held across an await.
-    remembered: Mutex<HashMap<[u8; 32], Arc<Claims>>>,
+    cache: Mutex<HashMap<[u8; 32], Arc<Claims>>>,
 }
 
 /// A token that was accepted.
@@ -79,7 +79,7 @@ struct Header {
 impl Tokens {
     /// Signs and verifies tokens with this key.
     pub fn new(key: SigningKey) -> Tokens {
-        Tokens { key, remembered: Mutex::default() }
+        Tokens { key, cache: Mutex::default() }
     }
 
     /// The signing key, for publishing its public part.
@@ -120,16 +120,16 @@ impl Tokens {
             return Err(Refused::Malformed);
         }
         let hash: [u8; 32] = Sha256::digest(token).into();
-        if let Some(known) = self.remembered().get(&hash) {
+        if let Some(known) = self.cache().get(&hash) {
             return Ok(known.clone());
         }
         let claims = Arc::new(self.read(token)?);
-        let mut remembered = self.remembered();
-        if remembered.len() >= REMEMBERED_MAX {
+        let mut cache = self.cache();
+        if cache.len() >= CACHED_MAX {
             // This is rare, and tokens that are still in use return to the cache after one verification.
-            remembered.clear();
+            cache.clear();
         }
-        remembered.insert(hash, claims.clone());
+        cache.insert(hash, claims.clone());
         Ok(claims)
     }
 
@@ -146,8 +146,8 @@ impl Tokens {
         if claims.iss == ISSUER { Ok(claims) } else { Err(Refused::Malformed) }
     }
 
-    fn remembered(&self) -> std::sync::MutexGuard<'_, HashMap<[u8; 32], Arc<Claims>>> {
-        self.remembered.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> std::sync::MutexGuard<'_, HashMap<[u8; 32], Arc<Claims>>> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

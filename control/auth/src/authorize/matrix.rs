@@ -17,7 +17,7 @@ use crate::rbac::{aggregation, defaults};
 /// Verbs that exist only in RBAC rules.
 const SPECIAL: [&str; 4] = ["bind", "escalate", "impersonate", "use"];
 /// Resources that the registry does not list, some of them not served. Wildcard rules must not grant them.
-const STRANGE: [(&str, &str, &str); 6] = [
+const UNLISTED: [(&str, &str, &str); 6] = [
     ("", "nodes", "metrics"),
     ("", "users", ""),
     ("example.org", "things", ""),
@@ -81,7 +81,7 @@ fn for_each(mut ask: impl FnMut(&ResourceAttributes<'_>)) {
             .map(|below| (kind.group.as_str(), kind.plural.as_str(), below))
             .collect::<Vec<_>>()
     });
-    for (group, resource, subresource) in served.chain(STRANGE) {
+    for (group, resource, subresource) in served.chain(UNLISTED) {
         for verb in VERBS.iter().copied().chain(SPECIAL) {
             for namespace in PLACES {
                 for name in NAMES {

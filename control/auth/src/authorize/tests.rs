@@ -19,10 +19,10 @@ fn decide(identity: &Identity, attributes: &Attributes<'_>) -> Decision {
 }
 
 #[test]
-fn masters_may_do_everything_and_strangers_nothing() {
+fn masters_may_do_everything_and_anonymous_callers_nothing() {
     let delete = on("delete", "nodes", "");
     assert_eq!(decide(&Identity::control_plane(), &delete), Decision::Allow);
-    let stranger = Identity::anonymous();
+    let anonymous_caller = Identity::anonymous();
     for (attributes, expected) in [
         (
             on("list", "pods", "y"),
@@ -37,12 +37,12 @@ fn masters_may_do_everything_and_strangers_nothing() {
             r#"User "system:anonymous" cannot get path "/metrics""#,
         ),
     ] {
-        assert_eq!(decide(&stranger, &attributes), Decision::Deny(expected.to_owned()));
+        assert_eq!(decide(&anonymous_caller, &attributes), Decision::Deny(expected.to_owned()));
     }
 }
 
 #[test]
-fn a_binding_to_a_role_that_is_not_there_is_told() {
+fn a_binding_to_a_missing_role_is_reported() {
     let mut policy = Policy::default();
     let binding = serde_json::json!({"metadata": {}, "roleRef": {"kind": "ClusterRole", "name": "gone"},
         "subjects": [{"kind": "User", "name": "jane"}]});

@@ -13,7 +13,7 @@ use super::rules::{self, On};
 use crate::identity::Identity;
 
 /// Maximum number of single permissions that one write may be split into.
-const SMALLEST_MAX: usize = 50_000;
+const PERMISSIONS_MAX: usize = 50_000;
 /// A denial stops listing missing permissions at this size.
 const DENIAL_BYTES: usize = 16 << 10;
 
@@ -37,8 +37,8 @@ pub(crate) fn may_hand_on(
     namespace: &str,
     wanted: &[PolicyRule],
 ) -> Result<(), String> {
-    let mut missing = smallest(wanted).ok_or_else(|| {
-        format!("its rules expand to more than {SMALLEST_MAX} permissions, too many to check; use fewer entries or a *")
+    let mut missing = split_rules(wanted).ok_or_else(|| {
+        format!("its rules expand to more than {PERMISSIONS_MAX} permissions, too many to check; use fewer entries or a *")
     })?;
     policy.visit_rules(identity, namespace, |own| {
         missing.retain(|(verb, on)| !rules::covers(own, verb, *on));
@@ -53,7 +53,7 @@ pub(crate) fn may_hand_on(
 /// The `wanted` rules that `own` does not cover: those to add to a role so that it allows them all.
 pub fn uncovered(own: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
     let lacks = |rule: &&PolicyRule| {
-        let mut single = smallest(std::slice::from_ref(rule)).unwrap_or_default();
+        let mut single = split_rules(std::slice::from_ref(rule)).unwrap_or_default();
         single.retain(|(verb, on)| !own.iter().any(|own| rules::covers(own, verb, *on)));
         !single.is_empty()
     };
@@ -61,7 +61,7 @@ pub fn uncovered(own: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
 }
 
 /// Splits rules into single permissions; `None` if there are too many.
-fn smallest(rules: &[PolicyRule]) -> Option<Vec<Permission<'_>>> {
+fn split_rules(rules: &[PolicyRule]) -> Option<Vec<Permission<'_>>> {
     fn words(list: Option<&Vec<String>>) -> BTreeSet<&str> {
         list.into_iter().flatten().map(String::as_str).collect()
     }
@@ -75,7 +75,7 @@ fn smallest(rules: &[PolicyRule]) -> Option<Vec<Permission<'_>>> {
         }
         let things = groups.len().checked_mul(resources.len())?.checked_mul(names.len())?;
         let count = things.checked_add(urls.len())?.checked_mul(verbs.len())?;
-        if small.len().checked_add(count)? > SMALLEST_MAX {
+        if small.len().checked_add(count)? > PERMISSIONS_MAX {
             return None;
         }
         // Groups without resources grant nothing, however many there are.

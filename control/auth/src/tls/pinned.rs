@@ -35,10 +35,10 @@ impl From<VerifyError> for rustls::Error {
 /// expire, so this indicates a wrong clock.
 pub fn blames_clock(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    cause.is_some_and(is_of_another_time)
+    cause.is_some_and(is_outside_validity)
 }
 
-fn is_of_another_time(error: &rustls::Error) -> bool {
+fn is_outside_validity(error: &rustls::Error) -> bool {
     matches!(
         error,
         rustls::Error::InvalidCertificate(
@@ -80,7 +80,7 @@ impl ServerCertVerifier for Verifier {
             .map_err(|error| rustls::Error::General(error.to_string()))?;
         usual.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now).map_err(
             |error| match error {
-                error if is_of_another_time(&error) => VerifyError::Clock.into(),
+                error if is_outside_validity(&error) => VerifyError::Clock.into(),
                 rustls::Error::InvalidCertificate(
                     CertificateError::UnknownIssuer
                     | CertificateError::BadSignature

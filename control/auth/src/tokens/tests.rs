@@ -33,7 +33,7 @@ fn what_was_signed_is_read_again_and_says_the_same() {
     for _ in 0..2 {
         assert_eq!(*tokens.verified(&token).expect("signed here"), claims());
     }
-    assert_eq!(tokens.remembered().len(), 1);
+    assert_eq!(tokens.cache().len(), 1);
     let said: serde_json::Value = serde_json::to_value(claims()).expect("JSON");
     assert_eq!(
         said["kubernetes.io"],
@@ -75,7 +75,7 @@ fn a_token_of_another_key_or_with_another_text_is_refused() {
     let mut strange = claims();
     strange.iss = "https://elsewhere".to_owned();
     assert_eq!(tokens.verified(&tokens.sign(&strange)).expect_err("refused"), Refused::Malformed);
-    assert!(tokens.remembered().is_empty(), "only what holds is remembered");
+    assert!(tokens.cache().is_empty(), "only what holds is remembered");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn the_key_is_made_once_and_read_again() {
 }
 
 #[test]
-fn the_public_key_is_told_as_others_expect_it() {
+fn the_public_key_is_published_in_the_standard_format() {
     let key = SigningKey::generate().expect("a fresh key");
     let set = key.key_set();
     let own = &set["keys"][0];
