@@ -18,7 +18,7 @@ use crate::node_api::{NodeApi, NodeUnreachable};
 /// Timeout for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum nodes queried concurrently.
-const AT_ONCE: usize = 32;
+const CONCURRENCY_MAX: usize = 32;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// The traffic reports of several nodes.
@@ -80,7 +80,7 @@ async fn ask_all<T: DeserializeOwned + Send>(
     for node in nodes {
         requests.push(ask(api, node, path, body.clone(), TIMEOUT));
     }
-    futures::stream::iter(requests).buffered(AT_ONCE).collect().await
+    futures::stream::iter(requests).buffered(CONCURRENCY_MAX).collect().await
 }
 
 /// POST if there is a body, else GET.

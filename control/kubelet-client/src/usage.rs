@@ -16,11 +16,11 @@ use crate::node_api::{NodeApi, NodeUnreachable};
 /// With this query, a kubelet omits disk and network statistics.
 const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
 /// How long a response is cached: nodes do not measure more often.
-const KEPT: Duration = Duration::from_secs(3);
+const CACHE_LIFETIME: Duration = Duration::from_secs(3);
 /// Timeout for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum nodes queried concurrently.
-const AT_ONCE: usize = 32;
+const CONCURRENCY_MAX: usize = 32;
 /// Maximum response size: ten thousand pods take about 6 MB.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
@@ -49,20 +49,20 @@ impl Usage {
     /// The resource usage of a node and its pods.
     pub async fn of(&self, node: &Node) -> Result<Arc<Summary>, NodeUnreachable> {
         let name = node.metadata.name.clone().unwrap_or_default();
-        if let Some(known) = self.remembered(&name) {
+        if let Some(known) = self.cached(&name) {
             return Ok(known);
         }
         let unreachable = |source| NodeUnreachable { node: name.clone(), source };
         let asked = tokio::time::timeout(TIMEOUT, self.ask(node)).await;
         let summary = asked.map_err(|_| unreachable("the request timed out".into()))??;
-        self.remember(name, &summary);
+        self.insert_cached(name, &summary);
         Ok(summary)
     }
 
     /// The resource usage of all these nodes and their pods.
     pub async fn of_all(&self, nodes: impl IntoIterator<Item = Arc<Node>>) -> Summaries {
         let asked = nodes.into_iter().map(|node| async move { self.of(&node).await });
-        let mut asked = futures::stream::iter(asked).buffer_unordered(AT_ONCE);
+        let mut asked = futures::stream::iter(asked).buffer_unordered(CONCURRENCY_MAX);
         let mut answers = Summaries::default();
         while let Some(answer) = asked.next().await {
             match answer {
@@ -90,14 +90,17 @@ impl Usage {
         summary.map(Arc::new).map_err(|error| unreachable(error.into()))
     }
 
-    fn remembered(&self, name: &str) -> Option<Arc<Summary>> {
+    fn cached(&self, name: &str) -> Option<Arc<Summary>> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.get(name).filter(|(at, _)| at.elapsed() < KEPT).map(|(_, summary)| Arc::clone(summary))
+        known
+            .get(name)
+            .filter(|(at, _)| at.elapsed() < CACHE_LIFETIME)
+            .map(|(_, summary)| Arc::clone(summary))
     }
 
-    fn remember(&self, name: String, summary: &Arc<Summary>) {
+    fn insert_cached(&self, name: String, summary: &Arc<Summary>) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|_, (at, _)| at.elapsed() < KEPT);
+        known.retain(|_, (at, _)| at.elapsed() < CACHE_LIFETIME);
         known.insert(name, (Instant::now(), Arc::clone(summary)));
     }
 }
