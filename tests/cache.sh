@@ -6,10 +6,10 @@ export GUEST_TARGET_DIR="$cache/guests"
 export ISOPOD_TEST_TOOLS="$cache/tools"
 mkdir -p "$CARGO_TARGET_DIR" "$ISOPOD_TEST_TOOLS/bin"
 
-# `cargo run --release` builds the same dependencies. They are copied, so that the tests' binary does not replace that one.
-if [ ! -d "$CARGO_TARGET_DIR/release" ] && [ -d target/release/deps ]; then
-  mkdir "$CARGO_TARGET_DIR/release"
-  cp -a --reflink=auto target/release/{.fingerprint,build,deps} "$CARGO_TARGET_DIR/release/"
+# `cargo run` builds the same dependencies. They are copied, so that the tests' binary does not replace that one.
+if [ ! -d "$CARGO_TARGET_DIR/debug" ] && [ -d target/debug/deps ]; then
+  mkdir "$CARGO_TARGET_DIR/debug"
+  cp -a --reflink=auto target/debug/{.fingerprint,build,deps} "$CARGO_TARGET_DIR/debug/"
 fi
 
 # Cargo compares file times, so it would mistake another checkout's build, with that checkout's paths in it, for this one's.

@@ -28,7 +28,7 @@ jobs:
           path: |
             ~/.cargo/registry
             /mnt/isopod
-            !/mnt/isopod/target/release/incremental
+            !/mnt/isopod/target/debug/incremental
           key: isopod-${{ runner.os }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
       - name: Lint and test as root, for Docker, mounts and network namespaces
         run: |
