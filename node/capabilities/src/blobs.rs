@@ -8,13 +8,13 @@ mod tests;
 mod upload;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use self::backend::Backend;
+use self::backend::{Backend, Content, Error, MAX_NAME_BYTES, Names};
 pub use self::backend::{Chunks, ObjectInfo};
 use self::directory::Directory;
 pub use self::s3::Bucket;
@@ -22,7 +22,6 @@ pub use self::upload::{Upload, UploadBody};
 use crate::context::{Context, MAX_RESULT_BYTES, Reservation, result_too_large};
 use crate::volume::VolumePath;
 
-const MAX_NAME_BYTES: usize = 1024;
 /// The memory budget charged for an open transfer or listing. It also bounds the files and connections that they keep
 /// open.
 const TRANSFER_BYTES: usize = 512 << 10;
@@ -38,7 +37,7 @@ pub enum Binding {
 
 /// The blob stores of one component. Errors are strings, as in the interface.
 pub struct Stores {
-    bound: BTreeMap<String, (Binding, OnceLock<Result<Container, String>>)>,
+    bound: BTreeMap<String, (Binding, OnceLock<Result<Container, Error>>)>,
     context: Arc<Context>,
 }
 
@@ -57,14 +56,16 @@ impl Stores {
     pub fn open(&self, name: &str) -> Result<Container, String> {
         let opened = match self.bound.get(name) {
             Some((binding, container)) => container.get_or_init(|| self.container(name, binding)).clone(),
-            None => Err("no such store; name it in the pod's annotation isopod.dev/blob-stores".to_owned()),
+            None => Err(Error::NoSuchStore),
         };
-        opened.inspect_err(|error| self.context.report(format_args!("blob store {name:?}"), error))
+        Ok(opened.inspect_err(|error| self.context.report(format_args!("blob store {name:?}"), error))?)
     }
 
-    fn container(&self, name: &str, binding: &Binding) -> Result<Container, String> {
+    fn container(&self, name: &str, binding: &Binding) -> Result<Container, Error> {
         let backend: Arc<dyn Backend> = match binding {
-            Binding::Directory(path) => Arc::new(Directory::new(path.clone()?, self.context.clone())),
+            Binding::Directory(path) => {
+                Arc::new(Directory::new(path.clone().map_err(Error::Backend)?, self.context.clone()))
+            }
             Binding::S3(bucket) => Arc::new(bucket.open(self.context.clone())?),
         };
         Ok(Container { name: name.into(), backend, context: self.context.clone() })
@@ -94,7 +95,7 @@ pub struct Download {
 
 /// The names of a store's objects, in no particular order.
 pub struct Listing {
-    names: BoxStream<'static, Result<String, String>>,
+    names: Names,
     container: Container,
     _reservation: Reservation,
 }
@@ -105,63 +106,63 @@ impl Container {
         &self.name
     }
 
-    fn logged<T>(&self, result: Result<T, String>) -> Result<T, String> {
+    fn logged<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         result.inspect_err(|error| self.context.report(format_args!("blob store {:?}", self.name), error))
     }
 
-    fn check(&self, name: &str) -> Result<(), String> {
-        if name.len() <= MAX_NAME_BYTES && backend::has_valid_parts(name) {
-            return Ok(());
-        }
-        self.logged(Err(format!(
-            "invalid object name: use at most {MAX_NAME_BYTES} bytes, no control characters, and no empty, \".\" or \"..\" \
-             part between slashes"
-        )))
+    fn check(&self, name: &str) -> Result<(), Error> {
+        let is_valid = name.len() <= MAX_NAME_BYTES && isopod_s3::has_valid_parts(name);
+        if is_valid { Ok(()) } else { self.logged(Err(Error::InvalidName)) }
     }
 
-    fn reserve(&self) -> Result<Reservation, String> {
-        self.logged(self.context.reserve(TRANSFER_BYTES).map_err(|error| error.to_string()))
+    fn reserve(&self) -> Result<Reservation, Error> {
+        self.logged(self.context.reserve(TRANSFER_BYTES).map_err(Error::from))
     }
 
     /// Returns the size and time of an object, if it exists.
     pub async fn find(&self, name: &str) -> Result<Option<ObjectInfo>, String> {
         self.check(name)?;
-        self.logged(self.backend.info(name).await)
+        Ok(self.logged(self.backend.info(name).await)?)
     }
 
     /// Returns the size and time of an object that must exist.
     pub async fn info(&self, name: &str) -> Result<ObjectInfo, String> {
-        self.find(name).await?.ok_or_else(|| backend::not_found(name))
+        self.find(name).await?.ok_or_else(|| Error::NotFound(name.to_owned()).into())
     }
 
     /// Reads the bytes from `first` to `last`, both inclusive, clamped to the object's size.
     pub async fn read(&self, name: &str, first: u64, last: u64) -> Result<Download, String> {
+        let (size, chunks) = self.content(name, first..last.saturating_add(1)).await?;
+        Ok(Download { size, chunks: chunks.map_err(String::from).boxed() })
+    }
+
+    async fn content(&self, name: &str, range: Range<u64>) -> Result<(u64, Content), Error> {
         self.check(name)?;
         let (reservation, container) = (self.reserve()?, self.clone());
-        let found = self.logged(self.backend.read(name, first..last.saturating_add(1)).await)?;
-        let (size, chunks) = found.ok_or_else(|| backend::not_found(name))?;
+        let found = self.logged(self.backend.read(name, range).await)?;
+        let (size, chunks) = found.ok_or_else(|| Error::NotFound(name.to_owned()))?;
         let chunks = chunks.map(move |chunk| {
             let _held_until_dropped = &reservation;
             container.logged(chunk)
         });
-        Ok(Download { size, chunks: chunks.boxed() })
+        Ok((size, chunks.boxed()))
     }
 
     /// Stores `upload` as the object `name` once it is finished.
     pub fn write(&self, name: String, upload: &mut Upload) -> Result<(), String> {
         self.check(&name)?;
         let (reservation, container) = (self.reserve()?, self.clone());
-        upload.start(|chunks| async move {
+        Ok(upload.start(|chunks| async move {
             let _held_until_done = reservation;
             container.logged(container.backend.write(&name, chunks).await)
-        })
+        })?)
     }
 
     /// Copies an object, also to another store.
     pub async fn copy(&self, name: &str, target: &Container, target_name: &str) -> Result<(), String> {
         target.check(target_name)?;
-        let download = self.read(name, 0, u64::MAX).await?;
-        target.logged(target.backend.write(target_name, download.chunks).await)
+        let (_, chunks) = self.content(name, 0..u64::MAX).await?;
+        Ok(target.logged(target.backend.write(target_name, chunks).await)?)
     }
 
     /// Copies an object and then deletes the original.
@@ -178,7 +179,7 @@ impl Container {
     /// Deletes an object. A missing one is not an error.
     pub async fn delete(&self, name: &str) -> Result<(), String> {
         self.check(name)?;
-        self.logged(self.backend.delete(name).await)
+        Ok(self.logged(self.backend.delete(name).await)?)
     }
 
     /// Lists the objects.
@@ -191,7 +192,7 @@ impl Container {
     /// Deletes all objects.
     pub async fn clear(&self) -> Result<(), String> {
         let delete = |name: String| async move { self.backend.delete(&name).await };
-        self.logged(self.list().await?.names.try_for_each_concurrent(8, delete).await)
+        Ok(self.logged(self.list().await?.names.try_for_each_concurrent(8, delete).await)?)
     }
 }
 
@@ -231,7 +232,7 @@ impl Listing {
         Ok((count, false))
     }
 
-    async fn next(&mut self) -> Result<Option<String>, String> {
+    async fn next(&mut self) -> Result<Option<String>, Error> {
         let next = self.names.try_next().await;
         self.container.logged(next)
     }

@@ -1,6 +1,5 @@
 //! State shared by all backends of one component: the pod's network and log, and a budget for memory held by handles.
 
-use std::error::Error;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -82,17 +81,6 @@ pub(crate) fn clean_up(work: impl Future<Output = ()> + Send + 'static) {
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(work);
     }
-}
-
-/// Formats an error, followed by the causes that its message does not already contain.
-pub(crate) fn with_causes(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    for cause in std::iter::successors(error.source(), |&error| error.source()).map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    text
 }
 
 /// The advice for a result beyond [`MAX_RESULT_BYTES`].

@@ -13,7 +13,7 @@ mod network;
 mod pool;
 pub mod postgres;
 pub mod redis;
-mod secret;
+mod settings;
 pub mod sqlite;
 #[cfg(test)]
 mod testing;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use self::context::Context;
 pub use self::context::{HostFilter, Io, MAX_RESULT_BYTES, OverBudget, Pod, Reservation};
-pub use self::secret::SecretData;
+pub use self::settings::SecretData;
 pub use self::volume::VolumePath;
 
 /// The resources that one component may access, by the names it uses. A Spin application derives one for each

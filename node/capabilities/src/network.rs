@@ -1,5 +1,8 @@
 //! Connections to backends: dialled through the pod, optionally with TLS, and with a limit on the size of a response.
 
+#[cfg(test)]
+mod tests;
+
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,47 +10,23 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use hyper_rustls::ConfigBuilderExt as _;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
+use isopod_tls::Trust;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 
 use crate::context::{Io, MAX_RESULT_BYTES, Pod, result_too_large};
+use crate::settings::InvalidSetting;
 
 /// Timeout for connecting and authenticating.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The certificate authorities that a server is verified against.
-#[derive(Clone, Default)]
-pub(crate) struct Trust(Option<Arc<ClientConfig>>);
-
-impl Trust {
-    /// Trusts the certificates in `pem`, or the node's root certificates if it is `None`.
-    pub(crate) fn new(pem: Option<&str>) -> Result<Self, String> {
-        let Some(pem) = pem else { return Ok(Self(None)) };
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
-        if roots.is_empty() {
-            return Err("the certificate authority is not a certificate in PEM format".to_owned());
-        }
-        Ok(Self(Some(Arc::new(builder().with_root_certificates(roots).with_no_client_auth()))))
-    }
-
-    pub(crate) fn config(&self) -> Arc<ClientConfig> {
-        static OF_NODE: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
-            let without_roots = |_| builder().with_root_certificates(RootCertStore::empty());
-            Arc::new(builder().with_native_roots().unwrap_or_else(without_roots).with_no_client_auth())
-        });
-        self.0.clone().unwrap_or_else(|| OF_NODE.clone())
-    }
-}
-
-fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions")
+/// Trusts the certificates in `authority` (PEM), or the node's root certificates if it is `None`.
+pub(crate) fn tls_config(authority: Option<&str>) -> Result<Arc<ClientConfig>, InvalidSetting> {
+    static SYSTEM: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| Arc::new(Trust::system().config()));
+    let Some(pem) = authority else { return Ok(SYSTEM.clone()) };
+    Ok(Arc::new(Trust::bundle(pem.as_bytes()).map_err(|_| InvalidSetting::Authority)?.config()))
 }
 
 /// Counts the bytes of the current response. Client libraries buffer a whole message, however large the server makes it.
@@ -71,18 +50,18 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    /// Connects to `host`, with TLS if there is a `trust`.
+    /// Connects to `host`, with TLS if it is configured.
     pub(crate) async fn connect(
         pod: &dyn Pod,
         host: &str,
         port: u16,
-        trust: Option<&Trust>,
+        tls: Option<Arc<ClientConfig>>,
     ) -> io::Result<Self> {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let mut io = pod.connect(host, port).await?;
-        if let Some(trust) = trust {
+        if let Some(tls) = tls {
             let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-            io = Box::new(TlsConnector::from(trust.config()).connect(name, io).await?);
+            io = Box::new(TlsConnector::from(tls).connect(name, io).await?);
         }
         Ok(Self { io, limit: None })
     }

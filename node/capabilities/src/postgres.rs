@@ -15,7 +15,7 @@ pub use tokio_postgres::error::DbError;
 use self::decode::{Raw, ResultBudget};
 use self::session::{Session, Target};
 pub use self::value::{Column, DataType, Range, Value};
-use crate::context::{Context, clean_up, result_too_large, with_causes};
+use crate::context::{Context, clean_up, result_too_large};
 use crate::pool::{Pool, Slot};
 
 /// Per component. PostgreSQL's default limit is 100 in total.
@@ -45,7 +45,7 @@ impl From<tokio_postgres::Error> for Error {
     fn from(error: tokio_postgres::Error) -> Self {
         match error.as_db_error() {
             Some(error) => Self::Database(Box::new(error.clone())),
-            None => Self::Connection(with_causes(&error)),
+            None => Self::Connection(isopod_retry::chain(&error)),
         }
     }
 }
@@ -75,18 +75,19 @@ impl Servers {
     /// Opens a connection. `address` is a URL or a list of `key=value`. With TLS the server is verified against `authority`
     /// (PEM), or else against the node's root certificates.
     pub async fn open(&self, address: &str, authority: Option<&str>) -> Result<Connection, Error> {
-        let opened = self.try_open(address, authority).await.map_err(Error::Connection);
-        opened.inspect_err(|error| self.context.report("PostgreSQL", error))
+        self.try_open(address, authority).await.inspect_err(|error| self.context.report("PostgreSQL", error))
     }
 
-    async fn try_open(&self, address: &str, authority: Option<&str>) -> Result<Connection, String> {
+    async fn try_open(&self, address: &str, authority: Option<&str>) -> Result<Connection, Error> {
         let key = format!("{address:?} {authority:?}");
-        let (slot, idle) = self.pool.acquire(&key).await.map_err(|error| error.to_string())?;
+        let (slot, idle) =
+            self.pool.acquire(&key).await.map_err(|error| Error::Connection(error.to_string()))?;
         let session = match idle.filter(Session::is_open) {
             Some(session) => session,
             None => {
-                let target = Target::parse(address, authority)?;
-                self.context.check_host("postgres", &target.host, target.port)?;
+                let target =
+                    Target::parse(address, authority).map_err(|error| Error::Connection(error.into()))?;
+                self.context.check_host("postgres", &target.host, target.port).map_err(Error::Connection)?;
                 Box::pin(target.connect(self.context.pod.clone())).await?
             }
         };

@@ -86,7 +86,7 @@ impl Servers {
     }
 
     async fn try_open(&self, address: &str) -> Result<Connection, Error> {
-        let server = Server::parse(address).map_err(Error::InvalidAddress)?;
+        let server = Server::parse(address).map_err(|error| Error::InvalidAddress(error.into()))?;
         self.context.check_host(server.scheme(), &server.host, server.port).map_err(Error::InvalidAddress)?;
         let (slot, idle) =
             self.pool.acquire(address).await.map_err(|error| Error::TooManyConnections(error.to_string()))?;

@@ -9,13 +9,12 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::stream::{self, BoxStream};
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::io::ReaderStream;
 
-use super::backend::{Backend, Chunks, ObjectInfo};
+use super::backend::{Backend, Content, Error, Names, ObjectInfo};
 use crate::context::{Context, MAX_RESULT_BYTES};
 use crate::volume::{self, Missing, VolumePath};
 
@@ -60,7 +59,7 @@ impl Directory {
         .await
     }
 
-    async fn store(&self, name: &str, mut chunks: Chunks) -> io::Result<()> {
+    async fn store(&self, name: &str, mut chunks: Content) -> io::Result<()> {
         let create = |directory: OwnedFd, target: &str| {
             let name = format!("{PARTIAL}{}", uuid::Uuid::new_v4().simple());
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
@@ -89,7 +88,7 @@ impl Backend for Directory {
         std::fs::canonicalize(&path).unwrap_or(path).display().to_string()
     }
 
-    async fn info(&self, name: &str) -> Result<Option<ObjectInfo>, String> {
+    async fn info(&self, name: &str) -> Result<Option<ObjectInfo>, Error> {
         let stat =
             |directory, file: &str| Ok(rustix::fs::statat(directory, file, AtFlags::SYMLINK_NOFOLLOW)?);
         let stat = if_exists(name, self.with_parent(name, Missing::Fail, stat).await)?;
@@ -99,7 +98,7 @@ impl Backend for Directory {
         }))
     }
 
-    async fn read(&self, name: &str, range: Range<u64>) -> Result<Option<(u64, Chunks)>, String> {
+    async fn read(&self, name: &str, range: Range<u64>) -> Result<Option<(u64, Content)>, Error> {
         let open = move |directory, file: &str| {
             // Opening a named pipe would block.
             let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -111,15 +110,16 @@ impl Backend for Directory {
         Ok(if_exists(name, self.with_parent(name, Missing::Fail, open).await)?.map(|(file, length)| {
             let chunks =
                 ReaderStream::with_capacity(tokio::fs::File::from_std(file).take(length), CHUNK_BYTES);
-            (length, chunks.map_err(|error| format!("cannot read object: {error}")).boxed())
+            (length, chunks.map_err(|error| Error::Backend(format!("cannot read object: {error}"))).boxed())
         }))
     }
 
-    async fn write(&self, name: &str, chunks: Chunks) -> Result<(), String> {
-        self.store(name, chunks).await.map_err(|error| format!("cannot write object {name:?}: {error}"))
+    async fn write(&self, name: &str, chunks: Content) -> Result<(), Error> {
+        let stored = self.store(name, chunks).await;
+        stored.map_err(|error| Error::Backend(format!("cannot write object {name:?}: {error}")))
     }
 
-    async fn delete(&self, name: &str) -> Result<(), String> {
+    async fn delete(&self, name: &str) -> Result<(), Error> {
         let unlink = |directory: OwnedFd, file: &str| {
             rustix::fs::unlinkat(&directory, file, AtFlags::empty())?;
             Ok(rustix::fs::fsync(directory)?)
@@ -127,11 +127,11 @@ impl Backend for Directory {
         if_exists(name, self.with_parent(name, Missing::Fail, unlink).await).map(drop)
     }
 
-    async fn list(&self) -> Result<BoxStream<'static, Result<String, String>>, String> {
+    async fn list(&self) -> Result<Names, Error> {
         let path = self.path.clone();
-        let (names, bytes) =
-            blocking(move || walk(&path)).await.map_err(|error| format!("cannot list: {error}"))?;
-        let reservation = self.context.reserve(bytes).map_err(|error| error.to_string())?;
+        let walked = blocking(move || walk(&path)).await;
+        let (names, bytes) = walked.map_err(|error| Error::Backend(format!("cannot list: {error}")))?;
+        let reservation = self.context.reserve(bytes)?;
         let names = stream::iter(names).map(move |name| {
             let _held_until_dropped = &reservation;
             Ok(name)
@@ -173,10 +173,10 @@ fn walk(root: &VolumePath) -> io::Result<(Vec<String>, usize)> {
     Ok((names, bytes))
 }
 
-fn if_exists<T>(name: &str, result: io::Result<T>) -> Result<Option<T>, String> {
+fn if_exists<T>(name: &str, result: io::Result<T>) -> Result<Option<T>, Error> {
     result.map(Some).or_else(|error| match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory => Ok(None),
-        _ => Err(format!("cannot access object {name:?}: {error}")),
+        _ => Err(Error::Backend(format!("cannot access object {name:?}: {error}"))),
     })
 }
 

@@ -9,11 +9,9 @@ use futures::{StreamExt as _, stream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::backend::Chunks;
+use super::backend::{Content, Error, MAX_BUFFER_BYTES};
 use crate::context::{Context, Reservation};
 
-/// The buffer limit while there is no destination, and the maximum memory of an upload.
-const MAX_BUFFER_BYTES: usize = 16 << 20;
 /// With a destination, the guest waits while this much is buffered.
 const WINDOW_BYTES: usize = 256 << 10;
 
@@ -24,7 +22,7 @@ struct State {
     reservation: Option<Reservation>,
     has_destination: bool,
     /// Set once: the guest finished the body, or either side failed.
-    end: Option<Result<(), String>>,
+    end: Option<Result<(), Error>>,
 }
 
 /// An object being written. Dropping it unfinished discards it.
@@ -32,7 +30,7 @@ pub struct Upload {
     body: UploadBody,
     is_body_taken: bool,
     /// The task outlives a dropped upload only to remove what it has written.
-    task: Option<JoinHandle<Result<(), String>>>,
+    task: Option<JoinHandle<Result<(), Error>>>,
 }
 
 /// The writing end of an [`Upload`].
@@ -56,12 +54,12 @@ impl Upload {
         (!std::mem::replace(&mut self.is_body_taken, true)).then(|| self.body.clone())
     }
 
-    pub(super) fn start<F>(&mut self, write: impl FnOnce(Chunks) -> F) -> Result<(), String>
+    pub(super) fn start<F>(&mut self, write: impl FnOnce(Content) -> F) -> Result<(), Error>
     where
-        F: Future<Output = Result<(), String>> + Send + 'static,
+        F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         if self.task.is_some() {
-            return Err("this value already has a destination; create another outgoing-value".to_owned());
+            return Err(Error::Order("this value already has a destination; create another outgoing-value"));
         }
         self.body.state.send_modify(|state| state.has_destination = true);
         let (writing, body) =
@@ -76,34 +74,36 @@ impl Upload {
     /// Ends the body, and waits until the object is stored.
     pub async fn finish(mut self) -> Result<(), String> {
         self.body.end(Ok(()));
-        match self.task.take() {
-            Some(task) => task.await.map_err(|error| error.to_string())?,
-            None => Err("the value has no destination; call write-data before finish".to_owned()),
-        }
+        let task = self
+            .task
+            .take()
+            .ok_or(Error::Order("the value has no destination; call write-data before finish"))?;
+        task.await.map_err(|error| error.to_string())?.map_err(String::from)
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        self.body
-            .end(Err("the outgoing-value was dropped without a call of finish, and is discarded".to_owned()));
+        self.body.end(Err(Error::Order(
+            "the outgoing-value was dropped without a call of finish, and is discarded",
+        )));
     }
 }
 
 impl UploadBody {
-    fn end(&self, end: Result<(), String>) {
+    fn end(&self, end: Result<(), Error>) {
         self.state.send_modify(|state| _ = state.end.get_or_insert(end));
     }
 
     /// Returns how many bytes may be written now.
     pub fn room(&self) -> Result<usize, String> {
-        self.state.borrow().room()
+        self.state.borrow().room().map_err(String::from)
     }
 
     /// Waits until [`Self::room`] is not 0.
     pub async fn ready(&self) {
         // The sender is in `self`, so this cannot fail.
-        let _ = self.state.subscribe().wait_for(|state| state.room() != Ok(0)).await;
+        let _ = self.state.subscribe().wait_for(|state| !matches!(state.room(), Ok(0))).await;
     }
 
     /// Appends to the body. A failure also fails the upload.
@@ -111,29 +111,29 @@ impl UploadBody {
         self.room()?;
         let mut result = Ok(());
         self.state.send_modify(|state| result = state.append(bytes, &self.context));
-        result.inspect_err(|error| {
-            self.context.report("blob store", error);
+        result.map_err(|error| {
+            self.context.report("blob store", &error);
             self.end(Err(error.clone()));
+            error.into()
         })
     }
 }
 
 impl State {
-    fn room(&self) -> Result<usize, String> {
+    fn room(&self) -> Result<usize, Error> {
         match &self.end {
-            Some(Ok(())) => Err("the value is finished".to_owned()),
+            Some(Ok(())) => Err(Error::Order("the value is finished")),
             Some(Err(error)) => Err(error.clone()),
             None if self.has_destination && self.buffer.len() >= WINDOW_BYTES => Ok(0),
             None => Ok(WINDOW_BYTES),
         }
     }
 
-    fn append(&mut self, bytes: &[u8], context: &Context) -> Result<(), String> {
+    fn append(&mut self, bytes: &[u8], context: &Context) -> Result<(), Error> {
         if self.buffer.len() + bytes.len() > MAX_BUFFER_BYTES {
-            return Err(format!("call write-data before writing more than {} MiB", MAX_BUFFER_BYTES >> 20));
+            return Err(Error::BufferFull);
         }
-        let more = context.reserve(bytes.len().min(MAX_BUFFER_BYTES.saturating_sub(self.written)));
-        let more = more.map_err(|error| error.to_string())?;
+        let more = context.reserve(bytes.len().min(MAX_BUFFER_BYTES.saturating_sub(self.written)))?;
         match &mut self.reservation {
             Some(reservation) => reservation.merge(more),
             None => self.reservation = Some(more),
@@ -144,7 +144,7 @@ impl State {
     }
 }
 
-async fn next_chunk(body: UploadBody) -> Result<Option<(Bytes, UploadBody)>, String> {
+async fn next_chunk(body: UploadBody) -> Result<Option<(Bytes, UploadBody)>, Error> {
     let _ = body
         .state
         .subscribe()

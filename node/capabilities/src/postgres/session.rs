@@ -1,15 +1,20 @@
 //! The address of a PostgreSQL server, and one session with it.
 
+use std::io;
 use std::sync::Arc;
 
+use isopod_retry::{causes, chain};
+use rustls::ClientConfig;
 use tokio_postgres::config::Host;
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{CancelToken, Client, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::context::{Pod, clean_up, with_causes};
-use crate::network::{CONNECT_TIMEOUT, ResponseLimit, Socket, Trust};
+use super::Error;
+use crate::context::{Pod, clean_up};
+use crate::network::{CONNECT_TIMEOUT, ResponseLimit, Socket, tls_config};
+use crate::settings::{self, InvalidSetting};
 
 const DEFAULT_PORT: u16 = 5432;
 
@@ -23,50 +28,49 @@ pub(super) struct Target {
     pub(super) host: String,
     pub(super) port: u16,
     config: Config,
-    trust: Trust,
+    tls: Arc<ClientConfig>,
 }
 
 impl Target {
-    pub(super) fn parse(address: &str, authority: Option<&str>) -> Result<Self, String> {
-        // The parser's own errors may quote a part of the password.
-        let invalid = || {
-            "the address must have the form postgres://USER:PASSWORD@HOST[:PORT]/DATABASE or \
-             \"host=HOST user=USER password=PASSWORD dbname=DATABASE\", with one host"
-                .to_owned()
-        };
+    pub(super) fn parse(address: &str, authority: Option<&str>) -> Result<Self, InvalidSetting> {
         // Certificates are always verified in full, and the parser does not know these modes.
-        let address = address.replace("sslmode=verify-full", "sslmode=require");
-        let config: Config =
-            address.replace("sslmode=verify-ca", "sslmode=require").parse().map_err(|_| invalid())?;
+        let address = settings::trim(address).replace("sslmode=verify-full", "sslmode=require");
+        let address = address.replace("sslmode=verify-ca", "sslmode=require");
+        // The parser's own errors may quote a part of the password.
+        let config: Config = address.parse().map_err(|_| InvalidSetting::PostgresAddress)?;
         let ([Host::Tcp(host)], [], Some(_)) =
             (config.get_hosts(), config.get_hostaddrs(), config.get_user())
         else {
-            return Err(invalid());
+            return Err(InvalidSetting::PostgresAddress);
         };
         let (host, port) = (host.clone(), config.get_ports().first().copied().unwrap_or(DEFAULT_PORT));
-        Ok(Self { host, port, config, trust: Trust::new(authority)? })
+        Ok(Self { host, port, config, tls: tls_config(authority)? })
     }
 
-    async fn dial(&self, pod: &dyn Pod) -> Result<(Socket, Tls), String> {
-        let socket =
-            Socket::connect(pod, &self.host, self.port, None).await.map_err(|error| with_causes(&error))?;
-        let mut tls = MakeRustlsConnect::new((*self.trust.config()).clone());
+    async fn dial(&self, pod: &dyn Pod) -> io::Result<(Socket, Tls)> {
+        let socket = Socket::connect(pod, &self.host, self.port, None).await?;
+        let mut tls = MakeRustlsConnect::new(ClientConfig::clone(&self.tls));
         let tls = MakeTlsConnect::<Socket>::make_tls_connect(&mut tls, &self.host);
-        Ok((socket, tls.map_err(|error| error.to_string())?))
+        Ok((socket, tls.map_err(io::Error::other)?))
     }
 
-    pub(super) async fn connect(self, pod: Arc<dyn Pod>) -> Result<Session, String> {
+    pub(super) async fn connect(self, pod: Arc<dyn Pod>) -> Result<Session, Error> {
         let limit = ResponseLimit::default();
         let connecting = async {
             let (socket, tls) = self.dial(&*pod).await?;
-            self.config.connect_raw(socket.limited(&limit), tls).await.map_err(|error| with_causes(&error))
+            self.config.connect_raw(socket.limited(&limit), tls).await.map_err(io::Error::other)
         };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
         let (client, connection) =
-            connected.unwrap_or_else(|_| Err("timed out".to_owned())).map_err(|cause| {
+            connected.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| {
                 let advice = "; pass the server's certificate authority, or set sslmode=disable";
-                let advice = if cause.contains("invalid peer certificate") { advice } else { "" };
-                format!("cannot connect to {}:{}: {cause}{advice}", self.host, self.port)
+                let advice = if is_invalid_certificate(&error) { advice } else { "" };
+                Error::Connection(format!(
+                    "cannot connect to {}:{}: {}{advice}",
+                    self.host,
+                    self.port,
+                    chain(&error)
+                ))
             })?;
         let driver = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
         Ok(Session { client, limit, driver, target: Arc::new(self), pod })
@@ -76,6 +80,13 @@ impl Target {
         let (socket, tls) = self.dial(pod).await.ok()?;
         token.cancel_query_raw(socket, tls).await.ok()
     }
+}
+
+fn is_invalid_certificate(error: &io::Error) -> bool {
+    // The `source` of an `io::Error` skips the error that it wraps.
+    causes(error)
+        .filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>())
+        .any(|error| matches!(error, rustls::Error::InvalidCertificate(_)))
 }
 
 pub(super) struct Session {

@@ -1,16 +1,19 @@
 //! The address of a Redis or Valkey server, and one connection to it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::redis::aio::MultiplexedConnection;
 use ::redis::{AsyncConnectionConfig, Cmd, ErrorKind, FromRedisValue, RedisConnectionInfo, RedisError};
+use isopod_retry::chain;
 use percent_encoding::percent_decode_str;
+use rustls::ClientConfig;
 use tokio_util::task::AbortOnDropHandle;
 use url::Url;
 
-use crate::context::{Pod, result_too_large, with_causes};
-use crate::network::{CONNECT_TIMEOUT, ResponseLimit, Socket, Trust};
-use crate::secret::{self, SecretData};
+use crate::context::{Pod, result_too_large};
+use crate::network::{CONNECT_TIMEOUT, ResponseLimit, Socket, tls_config};
+use crate::settings::{self, InvalidSetting, SecretData, invalid_key};
 
 const DEFAULT_PORT: u16 = 6379;
 
@@ -19,7 +22,7 @@ const DEFAULT_PORT: u16 = 6379;
 pub struct Server {
     pub(super) host: String,
     pub(super) port: u16,
-    tls: Option<Trust>,
+    tls: Option<Arc<ClientConfig>>,
     login: RedisConnectionInfo,
 }
 
@@ -52,27 +55,32 @@ impl From<RedisError> for Failure {
 impl Server {
     /// Reads a Secret with the key `url`, and optionally `username`, `password` and `ca.crt`.
     pub fn from_secret(data: &SecretData) -> Result<Self, String> {
-        let mut server = Self::parse(&secret::required(data, "url")?)?;
-        if let Some(username) = secret::optional(data, "username")? {
+        let mut server = Self::parse(settings::required(data, "url")?)?;
+        if let Some(username) = settings::optional(data, "username")? {
             server.login = server.login.set_username(username);
         }
-        if let Some(password) = secret::optional(data, "password")? {
+        if let Some(password) = settings::optional(data, "password")? {
             server.login = server.login.set_password(password);
         }
-        if let Some(authority) = secret::optional(data, "ca.crt")? {
-            let tls = server.tls.as_mut().ok_or("key \"ca.crt\" needs a url that starts with rediss://")?;
-            *tls = Trust::new(Some(&authority))?;
+        if let Some(authority) = settings::optional(data, "ca.crt")? {
+            let tls = server
+                .tls
+                .as_mut()
+                .ok_or_else(|| invalid_key("ca.crt", "needs a url that starts with rediss://"))?;
+            *tls = tls_config(Some(authority))?;
         }
         Ok(server)
     }
 
-    pub(super) fn parse(address: &str) -> Result<Self, String> {
-        let invalid =
-            || "the URL must have the form redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE]".to_owned();
-        let url = Url::parse(address).ok().filter(|url| url.query().is_none()).ok_or_else(invalid)?;
+    pub(super) fn parse(address: &str) -> Result<Self, InvalidSetting> {
+        let invalid = || InvalidSetting::RedisUrl;
+        let url = Url::parse(settings::trim(address))
+            .ok()
+            .filter(|url| url.query().is_none())
+            .ok_or_else(invalid)?;
         let tls = match url.scheme() {
             "redis" | "valkey" => None,
-            "rediss" | "valkeys" => Some(Trust::default()),
+            "rediss" | "valkeys" => Some(tls_config(None)?),
             _ => return Err(invalid()),
         };
         let decode = |text| percent_decode_str(text).decode_utf8().map_err(|_| invalid());
@@ -100,9 +108,9 @@ impl Server {
             Failure::Connection(format!("cannot connect to {host}:{port}: {cause}"))
         };
         let connecting = async {
-            let socket = Socket::connect(pod, &self.host, self.port, self.tls.as_ref()).await;
+            let socket = Socket::connect(pod, &self.host, self.port, self.tls.clone()).await;
             let limit = ResponseLimit::default();
-            let socket = socket.map_err(|error| unreachable(&with_causes(&error)))?.limited(&limit);
+            let socket = socket.map_err(|error| unreachable(&chain(&error)))?.limited(&limit);
             let config = AsyncConnectionConfig::new().set_response_timeout(None);
             let (connection, driver) =
                 MultiplexedConnection::new_with_config(&self.login, socket, config).await?;
@@ -155,7 +163,8 @@ mod tests {
         let read = |pairs: &[(&str, &str)]| {
             Server::from_secret(&pairs.iter().map(|&(key, value)| (key.into(), value.into())).collect())
         };
-        let server = read(&[("url", "rediss://app%40shop:old@cache/3"), ("password", "new\n")]).unwrap();
+        let server =
+            read(&[("url", "rediss://app%40shop:old@cache/3"), ("password", "\u{feff}new\r\n")]).unwrap();
         assert_eq!((server.scheme(), &*server.host, server.port), ("rediss", "cache", 6379));
         assert_eq!((server.login.username(), server.login.password()), (Some("app@shop"), Some("new")));
         for (pairs, expected) in [

@@ -1,6 +1,7 @@
 //! S3 stores against a mock with two of AWS's rules that the server of the end-to-end tests lacks: any key is valid,
 //! and Object Lock rejects uploads without a checksum.
 
+use std::fmt;
 use std::sync::Mutex;
 
 use tokio::io::{AsyncBufReadExt as _, BufReader, DuplexStream};
@@ -51,6 +52,7 @@ async fn serve(mut stream: BufReader<DuplexStream>, seen: Arc<Mutex<Vec<String>>
     };
     let (status, body) = match line.split_once(' ').unwrap() {
         (_, path) if path.starts_with("/absent") => (404, error("NoSuchBucket")),
+        (_, path) if path.starts_with("/private") => (403, error("AccessDenied")),
         (_, path) if path.contains("list-type") => {
             (200, format!("<ListBucketResult>{}</ListBucketResult>", KEYS.map(entry).concat()))
         }
@@ -108,6 +110,34 @@ async fn a_missing_bucket_is_not_a_missing_object() {
         container.clear().await.err(),
     ] {
         assert!(error.as_ref().is_some_and(|error| error.contains("bucket does not exist")), "{error:?}");
+    }
+}
+
+#[tokio::test]
+async fn every_operation_reports_denied_access() {
+    let (container, _) = open(&[("bucket", "private")]).unwrap();
+    let content = |bytes: usize| stream::iter([Ok(vec![0_u8; bytes].into())]).boxed();
+    for error in [
+        container.backend.info("a").await.err(),
+        container.backend.read("a", 0..u64::MAX).await.err(),
+        container.backend.write("a", content(1)).await.err(),
+        container.backend.write("a", content(PART_BYTES + 1)).await.err(),
+        container.backend.delete("a").await.err(),
+        container.backend.list().await.unwrap().try_next().await.err(),
+    ] {
+        assert!(matches!(error, Some(Error::Denied)), "{error:?}");
+    }
+}
+
+#[test]
+fn an_invalid_setting_is_named_by_its_key() {
+    for (key, value, rule) in [
+        ("bucket", "", "is missing"),
+        ("region", "eu west", "may have only letters, digits and -._"),
+        ("endpoint", "s3.test", "must have the form http[s]://HOST[:PORT]"),
+        ("prefix", "a//b", "is not a valid path"),
+    ] {
+        assert_eq!(open(&[(key, value)]).err(), Some(format!("key {key:?} {rule}")));
     }
 }
 
