@@ -52,7 +52,7 @@ use crate::wasi::guest::{Grants, Guest};
 /// How long a stop waits for cancelled guests, which end at their next yield.
 const CANCEL_WAIT: Duration = Duration::from_millis(10);
 /// How long a guest may continue after a complete response.
-const FINISH_TIME: Duration = Duration::from_secs(30);
+pub(crate) const FINISH_TIME: Duration = Duration::from_secs(30);
 /// Written to the container's log.
 const NO_RESPONSE: &str = "the handler returned without a response, and its instance was dropped";
 

@@ -1,5 +1,7 @@
 //! Tests with hostile guests.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use wasm_encoder::{
     CodeSection, EntityType, ExportKind, ExportSection, Function, FunctionSection, ImportSection,
     MemorySection, MemoryType, Module, RefType, TableSection, TableType, TypeSection, ValType,
@@ -382,17 +384,21 @@ async fn trailers_pass_both_ways() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gigabyte_streams_through_a_pod_without_staying_in_it() {
-    echo_a_gigabyte("unruly").await;
+async fn a_large_body_streams_through_a_pod_without_staying_in_it() {
+    echo("unruly", 256 << 20).await;
 }
 
 /// Fails if the body is buffered in memory while it passes through `guest`.
-pub(super) async fn echo_a_gigabyte(guest: &'static str) {
-    const BYTES: u64 = 1 << 30;
+pub(super) async fn echo(guest: &'static str, bytes: u64) {
     let node = Node::new();
     let container = node.start(guest, |_| ()).await;
     let piece = Bytes::from(vec![b'x'; 64 << 10]);
-    let pieces = (0..BYTES / piece.len() as u64).map(move |_| Ok(http_body::Frame::data(piece.clone())));
+    let sent = Arc::new(AtomicU64::new(0));
+    let counter = sent.clone();
+    let pieces = (0..bytes / piece.len() as u64).map(move |_| {
+        counter.fetch_add(piece.len() as u64, Ordering::Relaxed);
+        Ok(http_body::Frame::data(piece.clone()))
+    });
     let body = http_body_util::StreamBody::new(futures::stream::iter(pieces)).boxed_unsync();
     let before = resident_bytes();
     let mut echoed = ask(&container, request("/echo", body)).await.unwrap().into_body();
@@ -400,14 +406,16 @@ pub(super) async fn echo_a_gigabyte(guest: &'static str) {
     let mut most = 0;
     while let Some(frame) = tokio::time::timeout(DEADLINE, echoed.frame()).await.expect("a frame comes") {
         received += frame.unwrap().into_data().map_or(0, |data| data.len() as u64);
+        let in_transit = sent.load(Ordering::Relaxed) - received;
+        assert!(in_transit < 16 << 20, "{in_transit} bytes were read and not yet echoed");
         if received % (64 << 20) < (16 << 10) {
             most = most.max(resident_bytes());
         }
     }
-    assert_eq!(received, BYTES);
-    // Other tests run concurrently in this process, so allow a tenth of the body's size.
+    assert_eq!(received, bytes);
+    // Other tests run concurrently in this process, so the limit is generous.
     assert!(
-        most.saturating_sub(before) < BYTES / 10,
+        most.saturating_sub(before) < 100 << 20,
         "{before} bytes resident before, {most} while it passed"
     );
 }

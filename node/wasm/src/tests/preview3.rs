@@ -1,6 +1,7 @@
 //! Components of WASI 0.3, and configuration.
 
 use super::*;
+use crate::http::FINISH_TIME;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_of_wasi_0_3_answers_fresh_and_reused() {
@@ -74,7 +75,7 @@ async fn a_body_that_a_service_of_wasi_0_3_passes_on_may_come_after_the_guest_is
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gigabyte_streams_through_a_service_of_wasi_0_3_without_staying_in_it() {
-    hostile::echo_a_gigabyte("service3").await;
+    hostile::echo("service3", 1 << 30).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -199,18 +200,25 @@ async fn as_many_requests_as_allowed_share_an_instance_and_no_more() {
     }
 }
 
-/// Takes a minute: twice the sum of the idle timeout and `FINISH_TIME`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_kept_instance_that_computes_on_after_its_last_response_is_ended() {
     let node = Node::new();
     // It starts computing before the idle timeout, and so never retires by itself.
-    let reuse = Reuse { requests: 100, at_a_time: 1, idle: Duration::from_secs(1) };
+    let reuse = Reuse { requests: 100, at_a_time: 1, idle: Duration::from_secs(5) };
     let change = |spec: &mut ContainerSpec| {
         (spec.instances, spec.cpu_limit_millis) = (Instances::Reused(reuse), Some(50));
     };
     let container = node.start("service3", change).await;
     assert_eq!(text(get(&container, "/linger").await.unwrap()).await, "calm\n");
-    let all = node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances());
-    drop(tokio::time::timeout(DEADLINE, all).await.expect("its instance is free again").unwrap());
+    let deadline = tokio::time::Instant::now() + DEADLINE;
+    // The second periodic check ends it. The clock skips to each check, and runs in real time while the guest computes.
+    for _ in 0..2 {
+        let used = container.meter().counts().cpu;
+        scheduling::until_it_has_used(&container, used + Duration::from_millis(50)).await;
+        tokio::time::pause();
+        tokio::time::advance(reuse.idle + FINISH_TIME).await;
+        tokio::time::resume();
+    }
+    tokio::time::timeout_at(deadline, node.no_instance_is_left()).await.expect("its instance is free again");
     assert_eq!(text(get(&container, "/count").await.unwrap()).await, "0\n");
 }

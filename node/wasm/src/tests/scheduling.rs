@@ -29,7 +29,7 @@ fn clients(container: &Arc<Container>, path: &'static str, count: usize) -> Join
     (0..count).map(|_| client(container.clone())).collect()
 }
 
-async fn until_it_has_used(container: &Container, cpu: Duration) {
+pub(super) async fn until_it_has_used(container: &Container, cpu: Duration) {
     let used = async {
         while container.meter().counts().cpu < cpu {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -45,8 +45,8 @@ async fn a_cpu_limit_holds_for_all_guests_together_and_does_not_prevent_a_stop()
         let container = Arc::new(node.start("unruly", |spec| spec.cpu_limit_millis = Some(50)).await);
         let (compiled, _clients) = (began.elapsed(), clients(&container, "/spin", 4));
         until_it_has_used(&container, Duration::from_millis(100)).await;
-        // The last time slices have not been paid for yet.
-        let allowed = (began.elapsed() - compiled) / 20 + Duration::from_millis(50);
+        // The first period grants 5 ms at once, and the last time slices have not been paid for yet.
+        let allowed = (began.elapsed() - compiled) / 20 + Duration::from_millis(55);
         assert!(container.meter().counts().cpu <= allowed, "{mode:?}");
         assert!(node.metric("throttled_seconds_total") > 0.0);
         container.stop(Duration::ZERO).await;
