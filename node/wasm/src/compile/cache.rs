@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest as _, Sha256};
 
 use crate::compile::code::Code;
-use crate::compile::digest::{Digest, hex};
+use crate::compile::digest::Digest;
 use crate::compile::function_cache;
 use crate::compile::rewrite::REVISION;
 use crate::linker::Engines;
@@ -128,7 +128,7 @@ impl CodeCache {
             .mode(0o600)
             .open(&temporary)
             .and_then(|mut file| file.write_all(bytes))
-            .and_then(|()| fs::rename(&temporary, path));
+            .and_then(|()| isopod_fs::rename_unsynced(&temporary, path));
         if written.is_err() {
             // Best-effort cleanup; the first error is the more useful one.
             let _ = fs::remove_file(&temporary);
@@ -155,7 +155,7 @@ fn directory_name(compatibility: impl Hash) -> String {
 }
 
 fn checksum(code: &[u8]) -> String {
-    hex(&Sha256::digest(code))
+    hex::encode(Sha256::digest(code))
 }
 
 fn check_private(dir: &Path) -> io::Result<()> {

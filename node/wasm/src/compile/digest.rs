@@ -16,7 +16,7 @@ impl Digest {
     }
 
     pub(crate) fn of(bytes: &[u8]) -> Self {
-        Self(format!("{PREFIX}{}", hex(&Sha256::digest(bytes))))
+        Self(format!("{PREFIX}{}", hex::encode(Sha256::digest(bytes))))
     }
 
     pub(crate) fn as_str(&self) -> &str {
@@ -26,11 +26,6 @@ impl Digest {
     pub(crate) fn hex(&self) -> &str {
         &self.0[PREFIX.len()..]
     }
-}
-
-/// Lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -18,8 +18,6 @@ use std::time::{Duration, SystemTime};
 
 use sha2::{Digest as _, Sha256};
 
-use super::digest::hex;
-
 /// The directory's name, with the version of the entry format.
 pub(crate) const DIRECTORY: &str = "functions-1";
 /// The size to which the cache is trimmed after a compilation. One compilation may add half as much.
@@ -49,7 +47,7 @@ fn checksum(key: &[u8], value: &[u8]) -> [u8; 32] {
 
 impl wasmtime::CacheStore for FunctionCache {
     fn get(&self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
-        let mut file = File::open(self.directory.join(hex(key))).ok()?;
+        let mut file = File::open(self.directory.join(hex::encode(key))).ok()?;
         let (mut sum, mut value) = ([0; 32], Vec::new());
         file.read_exact(&mut sum).and_then(|()| file.read_to_end(&mut value)).ok()?;
         if file
@@ -69,7 +67,7 @@ impl wasmtime::CacheStore for FunctionCache {
         if self.written_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > CAPACITY_BYTES / 2 {
             return false;
         }
-        let path = self.directory.join(hex(key));
+        let path = self.directory.join(hex::encode(key));
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
         file.and_then(|mut file| file.write_all(&entry)).is_ok()
     }
@@ -115,7 +113,10 @@ mod tests {
         assert!(cache.get(b"a").is_none() && cache.insert(b"a", b"bc".into()));
         assert_eq!(cache.get(b"a").as_deref(), Some(&b"bc"[..]));
         let entry = fs::read(directory.path().join("61")).unwrap();
-        assert_eq!(hex(&entry), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad6263");
+        assert_eq!(
+            hex::encode(&entry),
+            "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad6263"
+        );
         for (name, key, bytes) in [("62", b"b", &entry[..]), ("61", b"a", &entry[..33]), ("61", b"a", &[])] {
             fs::write(directory.path().join(name), bytes).unwrap();
             assert!(cache.get(key).is_none());
@@ -127,7 +128,7 @@ mod tests {
         let (directory, cache) = cache();
         for key in [b"a", b"b", b"c"] {
             assert!(cache.insert(key, vec![0; 100]));
-            File::open(directory.path().join(hex(key)))
+            File::open(directory.path().join(hex::encode(key)))
                 .unwrap()
                 .set_modified(SystemTime::UNIX_EPOCH)
                 .unwrap();

@@ -82,7 +82,7 @@ impl Meter {
     /// Records a request whose response began after `took`.
     pub(crate) fn answered(&self, took: Duration) {
         let requests = self.requests.get_or_init(Box::default);
-        let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let took_ns = isopod_retry::nanos(took);
         let bucket = BOUNDS_US.partition_point(|bound_us| bound_us * 1000 < took_ns);
         requests.answered[bucket].fetch_add(1, Ordering::Relaxed);
         requests.total_ns.fetch_add(took_ns, Ordering::Relaxed);

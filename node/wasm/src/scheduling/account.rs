@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use isopod_retry::nanos;
 use tokio::time::Instant;
 
 use super::contention::Load;
 use super::task::History;
-use super::token_bucket::{TokenBucket, nanos};
+use super::token_bucket::TokenBucket;
 
-/// The quota period, as in the kernel's CFS bandwidth control: an idle container may use one period's quota at once.
+/// The quota period, as in the kernel's CFS bandwidth control: a new or idle container may use one period's quota at once.
 const PERIOD: Duration = Duration::from_millis(100);
 
 pub(crate) struct CpuAccount {
@@ -168,21 +169,21 @@ mod tests {
         let account = CpuAccount::new(None, None);
         account.set(Some(500), Some(250));
         account.charge(100 * MS);
-        assert_eq!((account.throttle(), account.shares()), (Some(200 * MS), 256));
+        assert_eq!((account.throttle(), account.shares()), (Some(100 * MS), 256));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_guest_is_paused_until_its_quota_covers_what_it_used() {
         for mode in [Scheduling::Fair, Scheduling::Off] {
             let scheduler = Scheduler::start(mode, || ()).unwrap();
-            for (limit, paused, periods) in [(None, 0, (0, 0)), (Some(250), 800, (9, 9))] {
+            for (limit, paused, periods) in [(None, 0, (0, 0)), (Some(250), 700, (8, 8))] {
                 let (account, start) = (CpuAccount::new(limit, None), Instant::now());
                 account.charge(200 * MS);
                 scheduler.throttled(&account, async {}).await;
                 assert_eq!((start.elapsed(), account.throttled()), (paused * MS, paused * MS));
                 assert_eq!(account.periods(), periods);
             }
-            assert!((scheduler.throttled_seconds.get() - 0.8).abs() < 1e-9);
+            assert!((scheduler.throttled_seconds.get() - 0.7).abs() < 1e-9);
         }
     }
 }

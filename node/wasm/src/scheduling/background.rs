@@ -12,6 +12,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use async_task::{Builder, Runnable, ScheduleInfo, Task, WithInfo};
+use isopod_retry::nanos;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::runtime::Handle;
 
@@ -19,7 +20,6 @@ use super::account::CpuAccount;
 use super::clock::measure;
 use super::cores;
 use super::fair_queue::{self, FairQueue, Flow};
-use super::token_bucket::nanos;
 
 /// Added to the process's nice value. A background thread gets about a quarter of a core that another thread also wants.
 const NICE: i32 = 5;

@@ -6,12 +6,13 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use isopod_retry::nanos;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::cores;
-use super::token_bucket::{TokenBucket, nanos};
+use super::token_bucket::TokenBucket;
 
 /// A container is busy while it uses more of each worker thread than this, in millicores. Otherwise it is quiet.
 const BUSY_MILLICORES: u64 = 100;
@@ -47,15 +48,10 @@ impl Default for Load {
 impl Load {
     /// Records a time slice on a worker thread.
     pub(super) fn charge(&self, slice: Duration) {
-        let now = self.now();
+        let now = self.created.elapsed();
         self.usage.charge(now, slice);
         self.usage.forgive_after(now + WINDOW);
         self.since_yield_ns.fetch_add(nanos(slice), Relaxed);
-    }
-
-    /// Offset so that a new container's bucket is full.
-    fn now(&self) -> Duration {
-        self.created.elapsed() + WINDOW
     }
 }
 
@@ -87,7 +83,7 @@ impl Contention {
 
     fn must_queue(&self, load: &Load) -> bool {
         let now = self.created.elapsed();
-        if load.usage.debt(load.now()).is_none() {
+        if load.usage.debt(load.created.elapsed()).is_none() {
             load.in_use_until_ns.store(nanos(now + IN_USE), Relaxed);
             self.in_use_until_ns.store(nanos(now + IN_USE), Relaxed);
             return false;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use isopod_retry::nanos;
+
 use super::account::CpuAccount;
-use super::token_bucket::nanos;
 
 /// Separates callers, so that none waits for another's backlog, and new tasks from started ones, so that neither starves the other.
 #[derive(Clone, Copy, PartialEq, Eq)]

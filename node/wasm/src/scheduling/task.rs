@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use async_task::Task;
 use futures::future::BoxFuture;
+use isopod_retry::nanos;
 
 use super::account::CpuAccount;
 use super::background::is_background_thread;
 use super::clock::measure;
 use super::epoch::TIME_SLICE;
-use super::token_bucket::nanos;
 use super::{Scheduler, Scheduling};
 
 /// Long enough that the thread switches add little to such a request, and short enough for others to wait behind one.

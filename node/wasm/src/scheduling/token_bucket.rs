@@ -3,19 +3,19 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Stored as the time at which the debt is repaid: at half a core, one millisecond of CPU time costs two.
+use isopod_retry::nanos;
+
+/// At half a core, one millisecond of CPU time costs two.
 #[derive(Debug)]
 pub(super) struct TokenBucket {
     millicores: AtomicU64,
-    /// Unused time accumulates for at most this long.
-    burst: Duration,
-    repaid_at_ns: AtomicU64,
+    bucket: isopod_retry::TokenBucket,
 }
 
 impl TokenBucket {
-    /// Empty at time zero.
+    /// Starts full. Unused time accumulates for at most `burst`.
     pub(super) fn new(millicores: u64, burst: Duration) -> Self {
-        Self { millicores: millicores.into(), burst, repaid_at_ns: AtomicU64::new(0) }
+        Self { millicores: millicores.into(), bucket: isopod_retry::TokenBucket::new(burst) }
     }
 
     /// In millicores.
@@ -31,25 +31,18 @@ impl TokenBucket {
     /// Takes `used` out, going into debt if necessary.
     pub(super) fn charge(&self, now: Duration, used: Duration) {
         let cost = nanos(used).saturating_mul(1000) / self.rate().max(1);
-        let oldest = nanos(now.saturating_sub(self.burst));
-        // The closure always returns a value, so this cannot fail.
-        let _ =
-            self.repaid_at_ns.fetch_update(Relaxed, Relaxed, |at| Some(at.max(oldest).saturating_add(cost)));
+        self.bucket.charge(now, Duration::from_nanos(cost));
     }
 
     /// Forgives the debt that would still be outstanding at `time`.
     pub(super) fn forgive_after(&self, time: Duration) {
-        self.repaid_at_ns.fetch_min(nanos(time), Relaxed);
+        self.bucket.forgive_after(time);
     }
 
     /// The time until the debt is repaid, if there is any.
     pub(super) fn debt(&self, now: Duration) -> Option<Duration> {
-        Duration::from_nanos(self.repaid_at_ns.load(Relaxed)).checked_sub(now).filter(|debt| !debt.is_zero())
+        self.bucket.debt(now)
     }
-}
-
-pub(super) fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ async fn a_socket_counts_for_as_long_as_a_stream_keeps_it_open() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
     node.network.connections.lock().unwrap().insert(([127, 43, 0, 9], 80).into(), at);
-    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    tokio::spawn(async move { while isopod_http::try_accept(&listener).await.is_ok() {} });
     let args = vec!["streams".into(), "back.ns:80".into()];
     end(&node.start("command3", |spec| spec.args = args).await).await;
     let log = node.log().await;

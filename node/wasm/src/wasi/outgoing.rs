@@ -17,7 +17,7 @@ use http_body_util::{BodyExt, StreamBody};
 use isopod_node_net::body::{Body, BoxError, empty_body};
 use isopod_node_net::local::OutboundError;
 use isopod_node_net::traffic::TraceContext;
-use isopod_node_pod::errors::chain;
+use isopod_retry::chain;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};

@@ -122,14 +122,13 @@ async fn relay(
     let Ok(listener) = listener else { return };
     let accepted = tokio::time::timeout(ACCEPT_TIME, async {
         loop {
-            match listener.accept().await {
-                Ok((stream, peer)) if peer == near => return Some(stream),
-                Ok(_) => {}
-                Err(_) => return None,
+            let (stream, peer) = isopod_http::accept(&listener).await;
+            if peer == near {
+                return stream;
             }
         }
     });
-    let Ok(Some(stream)) = accepted.await else {
+    let Ok(stream) = accepted.await else {
         dials.pending().remove(&at);
         return;
     };
