@@ -1,15 +1,41 @@
-//! Finds the commit that is being built, for `isopod version` and `/version`. It is empty if it cannot be determined.
+//! Finds the commit that is being built, for `isopod version` and `/version`, and sets the link options of `--profile dist`.
 
 #![allow(clippy::print_stdout, reason = "cargo reads its instructions from standard output")]
 
+use std::env::var;
 use std::path::Path;
 use std::process::Command;
 
+/// Merges identical functions, which generics produce by the thousand. Rust does not promise distinct function addresses.
+const FOLD_IDENTICAL_CODE: &str = "-Wl,--icf=all";
+
 fn main() {
     println!("cargo::rerun-if-env-changed=ISOPOD_COMMIT");
-    let commit = std::env::var("ISOPOD_COMMIT").ok().or_else(of_package).or_else(of_checkout);
+    let commit = var("ISOPOD_COMMIT").ok().or_else(of_package).or_else(of_checkout);
     let commit = commit.filter(|commit| commit.bytes().all(|byte| byte.is_ascii_hexdigit()));
     println!("cargo::rustc-env=ISOPOD_COMMIT={}", commit.unwrap_or_default());
+
+    // `PROFILE` is "release" for every profile that inherits from it, but the output directory is `<profile>/build/...`.
+    let out = var("OUT_DIR").unwrap_or_default();
+    if out.rsplit_once("/build/").is_some_and(|(profile, _)| profile.ends_with("/dist")) {
+        if linker_folds(Path::new(&out)) == Some(true) {
+            println!("cargo::rustc-link-arg-bins={FOLD_IDENTICAL_CODE}");
+        } else {
+            println!(
+                "cargo::warning=the linker does not accept {FOLD_IDENTICAL_CODE}; lld makes a smaller binary"
+            );
+        }
+    }
+}
+
+/// Links an empty program with the build's own settings: lld, gold and mold have the option, and GNU ld does not.
+fn linker_folds(out: &Path) -> Option<bool> {
+    std::fs::write(out.join("probe.rs"), "fn main() {}").ok()?;
+    let mut rustc = Command::new(var("RUSTC").ok()?);
+    rustc.arg(out.join("probe.rs")).arg("--out-dir").arg(out).args(["--target", &var("TARGET").ok()?]);
+    rustc.args(var("RUSTC_LINKER").ok().map(|linker| format!("-Clinker={linker}")));
+    rustc.args(var("CARGO_ENCODED_RUSTFLAGS").ok()?.split_terminator('\x1f'));
+    Some(rustc.arg(format!("-Clink-arg={FOLD_IDENTICAL_CODE}")).output().ok()?.status.success())
 }
 
 /// `cargo package` records the commit in this file.
