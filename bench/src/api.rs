@@ -13,24 +13,24 @@ use anyhow::Context as _;
 
 use self::control_plane::ControlPlane;
 pub(crate) use self::control_plane::Kubernetes;
-use crate::baseline_server::BaselineServer;
 use crate::bench::Bench;
-use crate::connection::{ApiRequest, Connection, delete, get, merge, post};
+use crate::connection::{ApiRequest, Connection, get, merge, post};
 use crate::figure::{Figure, Unit, compare, median};
 use crate::load::Load;
 use crate::smoke;
 use crate::workload::{namespace, pods};
 
 const KUBERNETES: &str = "Kubernetes";
+const CONNECTIONS: usize = 64;
 const ROUNDS: usize = 5;
 /// Pods created per round: 10,000 in all.
 const CREATES: usize = 2_000;
 /// Pause before a round, so that the other server's background work does not slow it.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Even in a smoke test, the list must be large enough for the servers to compress it.
+/// Even in a smoke test, the list must have more than one page.
 fn creates_per_round() -> usize {
-    smoke::count(CREATES).max(200)
+    smoke::count(CREATES).max(600)
 }
 
 fn pod_count() -> usize {
@@ -49,38 +49,24 @@ pub(crate) async fn run(bench: &Bench, kubernetes: &Kubernetes) -> anyhow::Resul
     .await?;
     figures.extend(memory(planes, "Resident memory, empty").await?);
     figures.extend(each(planes, async |plane| watches::run(&plane.endpoint).await).await.context("watches")?);
-    let floor = watches::events(&BaselineServer::start(bench).await?.endpoint, 1).await?;
-    let name = "Watch latency of a server that only syncs and forwards, p50";
-    figures.push(Figure::new(name, floor.p50_ms(), Unit::Milliseconds));
 
     let create = |index| post(&pods(), minimal_pod(&format!("p-{index}")));
-    let [rate, cpu] =
-        alternate(planes, "Pod creates, 64 connections", 64, creates_per_round(), create).await?;
-    figures.extend([rate.aim_ratio(6.0), cpu]);
+    figures.extend(alternate(planes, "Pod creates, 64 connections", creates_per_round(), create).await?);
     figures.extend(memory(planes, "Resident memory, 10,000 pods").await?);
     figures.extend(each(planes, async |plane| lists::run(&plane.endpoint).await).await.context("lists")?);
-    figures.extend(other_verbs(planes).await?);
-    figures.extend(memory(planes, "Resident memory, after all loads").await?);
+    figures.extend(gets_and_patches(planes).await?);
     Ok(figures)
 }
 
-/// Reads, patches and deletes of the existing pods, and sequential creates.
-async fn other_verbs(planes: &[ControlPlane]) -> anyhow::Result<Vec<Figure>> {
+async fn gets_and_patches(planes: &[ControlPlane]) -> anyhow::Result<[Figure; 2]> {
     fn path(index: usize) -> String {
         format!("{}/p-{}", pods(), index % pod_count())
     }
     let patch = |index| merge(&path(index), format!(r#"{{"metadata":{{"labels":{{"r":"{index}"}}}}}}"#));
-    let create = |index| post(&pods(), minimal_pod(&format!("s-{index}")));
     let [gets, _] =
-        alternate(planes, "Pod gets, 64 connections", 64, smoke::count(3_000), |index| get(&path(index)))
-            .await?;
-    let [patches, cpu] =
-        alternate(planes, "Merge patches, 64 connections", 64, smoke::count(1_500), patch).await?;
-    let [deletes, _] =
-        alternate(planes, "Pod deletes, 16 connections", 16, smoke::count(500), |index| delete(&path(index)))
-            .await?;
-    let [creates, _] = alternate(planes, "Pod creates, 1 connection", 1, smoke::count(200), create).await?;
-    Ok(vec![gets, patches.aim_ratio(10.0), cpu, deletes, creates])
+        alternate(planes, "Pod gets, 64 connections", smoke::count(3_000), |index| get(&path(index))).await?;
+    let [patches, _] = alternate(planes, "Merge patches, 64 connections", smoke::count(1_500), patch).await?;
+    Ok([gets, patches])
 }
 
 /// Measures Isopod, then Kubernetes if it runs, and pairs the figures.
@@ -101,7 +87,6 @@ async fn memory(planes: &[ControlPlane], name: &str) -> anyhow::Result<Vec<Figur
 async fn alternate(
     planes: &[ControlPlane],
     name: &'static str,
-    connections: usize,
     count: usize,
     request: fn(usize) -> ApiRequest,
 ) -> anyhow::Result<[Figure; 2]> {
@@ -111,7 +96,7 @@ async fn alternate(
         for (plane, (rates, cpu)) in planes.iter().zip(&mut results) {
             tokio::time::sleep(smoke::time(PAUSE)).await;
             let next = move |index| request(round * count + index);
-            let load = Load::connect(&plane.endpoint, connections.min(count)).await.context(name)?;
+            let load = Load::connect(&plane.endpoint, CONNECTIONS.min(count)).await.context(name)?;
             let before = plane.cpu_time()?;
             rates.push(load.run(count, next).await.context(name)?.per_second);
             *cpu += plane.cpu_time()?.saturating_sub(before);

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::try_join_all;
@@ -11,59 +11,47 @@ use serde_json::Value;
 use crate::bench::Bench;
 use crate::connection::{Connection, get, post};
 use crate::endpoint::Endpoint;
-use crate::figure::{Figure, Unit, number};
+use crate::figure::{Figure, Unit};
 use crate::http_load;
 use crate::pods::{ReadyEvents, warm_cluster};
 use crate::process::Server;
 use crate::smoke;
 use crate::workload::{COMPONENT, HELLO, PORT, deployments, pods, push_as};
 
-/// Application counts at which memory is sampled.
-const COUNTS: [usize; 2] = [100, 1000];
+const APPLICATIONS: usize = 500;
 /// Applications that are created before waiting for their pods.
 const BATCH: usize = 50;
 /// Concurrent pushes.
 const CREATORS: usize = 2;
 /// The pause before memory is read.
 const SETTLE: Duration = Duration::from_secs(3);
-/// No batch starts after this time, so that a slow machine still reports the number that it reached.
-const TIME_LIMIT: Duration = Duration::from_secs(145);
 
-/// Measures one node as it fills.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
-    let started = Instant::now();
     let (server, endpoint, mut ready_events) = warm_cluster(bench).await?;
     tokio::time::sleep(smoke::time(SETTLE)).await;
     let empty = server.memory()?;
-    let (mut figures, mut running) = (Vec::new(), 0);
-    for count in COUNTS.map(smoke::count) {
-        while running < count && (running == 0 || started.elapsed() < TIME_LIMIT) {
-            let batch = running..count.min(running + BATCH);
-            running = batch.end;
-            tokio::try_join!(
-                create(bench, &server, &endpoint, batch.clone()),
-                request_each(&endpoint, &mut ready_events, batch.len())
-            )?;
-        }
-        tokio::time::sleep(smoke::time(SETTLE)).await;
-        let memory = server.memory()?;
-        let at = if running < 100 { running.to_string() } else { number(running as f64) };
-        for (kind, growth_mib) in [
-            ("Resident", memory.resident_mib - empty.resident_mib),
-            ("Anonymous", memory.anonymous_mib - empty.anonymous_mib),
-        ] {
-            let what = format!("{kind} memory per application, at {at}");
-            figures.push(Figure::new(what, growth_mib * 1024.0 / running as f64, Unit::Kibibytes));
-        }
-        let what = format!("Resident memory, whole process, at {at}");
-        figures.push(Figure::new(what, memory.resident_mib, Unit::Mebibytes));
-        if running < count {
-            eprintln!("warning: only {running} of {count} applications started within the time limit");
-            break;
-        }
+    let count = smoke::count(APPLICATIONS);
+    for first in (0..count).step_by(BATCH) {
+        let batch = first..count.min(first + BATCH);
+        tokio::try_join!(
+            create(bench, &server, &endpoint, batch.clone()),
+            request_each(&endpoint, &mut ready_events, batch.len())
+        )?;
     }
+    tokio::time::sleep(smoke::time(SETTLE)).await;
+    let full = server.memory()?;
     server.stop().await?;
-    Ok(figures)
+    let figure = |kind: &str, growth_mib: f64| {
+        Figure::new(
+            format!("{kind} memory per application"),
+            growth_mib * 1024.0 / count as f64,
+            Unit::Kibibytes,
+        )
+    };
+    Ok(vec![
+        figure("Resident", full.resident_mib - empty.resident_mib),
+        figure("Anonymous", full.anonymous_mib - empty.anonymous_mib),
+    ])
 }
 
 /// The hello sample with a custom section that holds `index`, which gives it a digest of its own.

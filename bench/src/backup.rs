@@ -1,4 +1,4 @@
-//! The cost of a backup: write latency while one runs, and the memory of the member and of the CLI at two sizes.
+//! The cost of a backup: the time and memory of the commands, and write latency while one runs.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -18,8 +18,8 @@ use crate::smoke;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const OBJECT_BYTES: usize = 10 << 10;
-/// 25 MiB and 250 MiB.
-const SIZES: [usize; 2] = [2560, 25_600];
+/// 250 MiB in all.
+const OBJECTS: usize = 25_600;
 const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 const TIME: Duration = Duration::from_secs(4);
 
@@ -34,22 +34,15 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     connection.expect(post(CONFIG_MAPS, json!({"metadata": {"name": "written"}}).to_string())).await?;
     std::fs::write(directory.path().join("passphrase"), "benchmark")?;
     let cli = Cli { bench, server: &server, directory: directory.path() };
-    let (mut figures, mut created) = (Vec::new(), 0);
-    for objects in SIZES {
-        let (size, first) = (format!("{} MiB", (objects * OBJECT_BYTES) >> 20), created);
-        created = smoke::count(objects);
-        let object = move |number: usize| {
-            let data = json!({"value": "x".repeat(OBJECT_BYTES)});
-            post(
-                CONFIG_MAPS,
-                json!({"metadata": {"name": format!("c{}", first + number)}, "data": data}).to_string(),
-            )
-        };
-        Load::connect(&endpoint, 16).await?.run(created - first, object).await?;
-        // The member compacts its log after such a load.
-        tokio::time::sleep(smoke::time(TIME)).await;
-        figures.extend(cli.memory(&size).await?);
-    }
+    let object = |number: usize| {
+        let data = json!({"value": "x".repeat(OBJECT_BYTES)});
+        post(CONFIG_MAPS, json!({"metadata": {"name": format!("c{number}")}, "data": data}).to_string())
+    };
+    Load::connect(&endpoint, 16).await?.run(smoke::count(OBJECTS), object).await?;
+    // The member compacts its log after such a load.
+    tokio::time::sleep(smoke::time(TIME)).await;
+    let (save, restore) = (cli.run("save file").await?, cli.run("restore file --data-dir restored").await?);
+    std::fs::remove_dir_all(directory.path().join("restored"))?;
     let calm = writes(&mut connection, async {
         tokio::time::sleep(smoke::time(TIME)).await;
         Ok(())
@@ -63,13 +56,13 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
         Ok(())
     };
     let during = Box::pin(writes(&mut connection, backups)).await?;
-    let p50 = Figure::new("Write during backups, p50", during.p50_ms(), Unit::Milliseconds);
-    let p99 = Figure::new("Write during backups, p99", during.p99_ms(), Unit::Milliseconds);
-    figures.extend([
-        p50.baseline("no backup", calm.p50_ms()),
-        p99.baseline("no backup", calm.p99_ms()).aim_ratio(2.0),
-    ]);
-    Ok(figures)
+    Ok(vec![
+        Figure::new("Save", save.seconds, Unit::Seconds),
+        Figure::new("Restore", restore.seconds, Unit::Seconds),
+        Figure::new("Peak memory of either command", save.mib.max(restore.mib), Unit::Mebibytes),
+        Figure::new("Write during backups, p99", during.p99_ms(), Unit::Milliseconds)
+            .baseline("no backup", calm.p99_ms()),
+    ])
 }
 
 /// The latencies of one client's writes while `work` runs.
@@ -99,11 +92,10 @@ struct Cli<'a> {
     directory: &'a Path,
 }
 
-/// The duration of a command, and the highest sampled memory in MiB.
+/// The duration of a command, and its highest sampled memory.
 struct Cost {
     seconds: f64,
-    own: f64,
-    member: f64,
+    mib: f64,
 }
 
 impl Cli<'_> {
@@ -112,31 +104,13 @@ impl Cli<'_> {
         command.current_dir(self.directory).env("KUBECONFIG", &self.server.banner.kubeconfig);
         command.arg("backup").args(line.split(' ')).args(["--passphrase-file", "passphrase"]);
         let (started, mut child) = (Instant::now(), command.stderr(Stdio::piped()).spawn()?);
-        let (id, mut own, mut member) = (child.id().context("isopod has exited")?, 0.0_f64, 0.0_f64);
+        let (id, mut mib) = (child.id().context("isopod has exited")?, 0.0_f64);
         while child.try_wait()?.is_none() {
-            own = own.max(process::resident_mib(id).unwrap_or_default());
-            member = member.max(self.server.resident_mib()?);
+            mib = mib.max(process::resident_mib(id).unwrap_or_default());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let (seconds, output) = (started.elapsed().as_secs_f64(), child.wait_with_output().await?);
         ensure!(output.status.success(), "isopod backup failed: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(Cost { seconds, own, member })
-    }
-
-    async fn memory(&self, size: &str) -> anyhow::Result<[Figure; 6]> {
-        let before = self.server.resident_mib()?;
-        let save = self.run("save file").await?;
-        let verify = self.run("verify file").await?;
-        let restore = self.run("restore file --data-dir restored").await?;
-        std::fs::remove_dir_all(self.directory.join("restored"))?;
-        let figure = |name: &str, value, unit| Figure::new(format!("{size}: {name}"), value, unit);
-        Ok([
-            figure("save", save.seconds, Unit::Seconds),
-            figure("restore", restore.seconds, Unit::Seconds),
-            figure("extra memory of the member", (save.member - before).max(0.0), Unit::Mebibytes),
-            figure("memory of `save`", save.own, Unit::Mebibytes),
-            figure("memory of `verify`", verify.own, Unit::Mebibytes),
-            figure("memory of `restore`", restore.own, Unit::Mebibytes),
-        ])
+        Ok(Cost { seconds, mib })
     }
 }

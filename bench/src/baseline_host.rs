@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Some(file) => std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?,
         None => workload::COMPONENT.to_vec(),
     };
-    let host = BaselineHost::new(&component, vec![("POD_NAME".into(), "plain".into())], None)?;
+    let host = BaselineHost::new(&component, vec![("POD_NAME".into(), "plain".into())])?;
     let listener = TcpListener::bind(args.listen).await?;
     crate::print(&listener.local_addr()?.to_string())?;
     // Spawned, so that it runs on the same threads as the connections.
@@ -104,7 +104,6 @@ pub(crate) struct BaselineHost {
     engine: Engine,
     component: ProxyPre<State>,
     env: Vec<(String, String)>,
-    neighbour: Option<Arc<BaselineHost>>,
 }
 
 pub(crate) struct State {
@@ -114,25 +113,19 @@ pub(crate) struct State {
     hooks: Outgoing,
 }
 
-/// Routes a component's outbound requests to another component in this process, if there is one.
-struct Outgoing(Option<Arc<BaselineHost>>);
+/// Denies a component's outbound requests.
+struct Outgoing;
 
 type Exchange = Box<dyn Future<Output = Result<(), Error>> + Send>;
 
 impl WasiHttpHooks for Outgoing {
     fn send_request(
         &mut self,
-        request: Request<WasiBody>,
+        _: Request<WasiBody>,
         _: Option<RequestOptions>,
         _: Exchange,
     ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Exchange), Error>> + Send> {
-        let neighbour = self.0.clone();
-        Box::new(async move {
-            let neighbour = neighbour.ok_or(Error::HttpRequestDenied)?;
-            let result = neighbour.handle(request).await;
-            let response = result.map_err(|error| Error::InternalError(Some(error.to_string())))?;
-            Ok((response, Box::new(std::future::ready(Ok(()))) as Exchange))
-        })
+        Box::new(std::future::ready(Err(Error::HttpRequestDenied)))
     }
 }
 
@@ -149,12 +142,8 @@ impl WasiHttpView for State {
 }
 
 impl BaselineHost {
-    /// Compiles and links the component, whose requests go to `neighbour`.
-    pub(crate) fn new(
-        wasm: &[u8],
-        env: Vec<(String, String)>,
-        neighbour: Option<Arc<BaselineHost>>,
-    ) -> anyhow::Result<Arc<Self>> {
+    /// Compiles and links the component.
+    pub(crate) fn new(wasm: &[u8], env: Vec<(String, String)>) -> anyhow::Result<Arc<Self>> {
         let mut pool = PoolingAllocationConfig::new();
         // The same amount as a node keeps resident.
         let kept_kib = if PoolingAllocationConfig::is_pagemap_scan_available() { 256 } else { 64 };
@@ -187,7 +176,7 @@ impl BaselineHost {
             Ok(service) => ProxyPre::P3(service),
             Err(_) => ProxyPre::P2(p2::bindings::ProxyPre::new(linked)?),
         };
-        Ok(Arc::new(Self { engine, component, env, neighbour }))
+        Ok(Arc::new(Self { engine, component, env }))
     }
 
     fn store(&self) -> Store<State> {
@@ -195,7 +184,7 @@ impl BaselineHost {
             wasi: WasiCtx::builder().envs(&self.env).build(),
             http: WasiHttpCtx::new(),
             table: ResourceTable::new(),
-            hooks: Outgoing(self.neighbour.clone()),
+            hooks: Outgoing,
         };
         let mut store = Store::new(&self.engine, state);
         store.set_epoch_deadline(1);

@@ -11,9 +11,6 @@ use crate::bench::Bench;
 use crate::figure::{Figure, Unit};
 use crate::process::directory;
 
-/// The edited build's time, as a fraction of the first.
-const AIM: f64 = 0.25;
-
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// A component
@@ -35,9 +32,7 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
     let (first, edited) = (seconds(&runtime, &args.first).await?, seconds(&runtime, &args.edited).await?);
     Ok(vec![
         Figure::new("Compile a JavaScript component", first, Unit::Seconds),
-        Figure::new("Compile it after an edit", edited, Unit::Seconds)
-            .baseline("first build", first)
-            .aim_ratio(AIM),
+        Figure::new("Compile it after an edit", edited, Unit::Seconds).baseline("first build", first),
     ])
 }
 

@@ -96,13 +96,6 @@ pub(crate) fn get(path: &str) -> ApiRequest {
     request(Method::GET, path, None, String::new())
 }
 
-/// A GET request with an extra header that selects another format.
-pub(crate) fn get_as(path: &str, header: http::HeaderName, value: &'static str) -> ApiRequest {
-    let mut request = get(path);
-    request.headers_mut().insert(header, HeaderValue::from_static(value));
-    request
-}
-
 /// A POST request with a JSON body.
 pub(crate) fn post(path: &str, json: String) -> ApiRequest {
     request(Method::POST, path, Some("application/json"), json)

@@ -1,22 +1,18 @@
-//! 10,000 idle pods on one node: startup time, memory, CPU, first-request latency, and recovery after SIGKILL.
+//! 10,000 idle pods on one node: startup time, memory, CPU, and recovery after SIGKILL.
 
 use std::collections::HashSet;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use serde_json::Value;
 
 use crate::bench::Bench;
-use crate::connection::{Connection, get};
+use crate::connection::Connection;
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
-use crate::http_load;
-use crate::latency::Latencies;
 use crate::process::Server;
 use crate::smoke;
 use crate::watch::{Event, Watch};
-use crate::workload::{HELLO, PORT, namespace, pods, push, remove, replicate};
+use crate::workload::{HELLO, namespace, pods, push, remove, replicate};
 
 /// Pods on the node.
 const PODS: usize = 10_000;
@@ -28,8 +24,6 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const SETTLE: Duration = Duration::from_secs(4);
 /// How long the idle cluster is measured.
 const IDLE: Duration = Duration::from_secs(6);
-/// Number of pods whose first request is timed, sequentially.
-const SAMPLE: u32 = 500;
 
 /// Measures one cluster from empty to full.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
@@ -52,8 +46,6 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     tokio::time::sleep(smoke::time(IDLE)).await;
     let cpu = server.cpu_time()?.saturating_sub(before).as_secs_f64() / looked.elapsed().as_secs_f64();
     let full = server.resident_mib()?;
-    // A new connection: the API closes those that were idle this long.
-    let (first, again) = first_requests(&mut Connection::open(&endpoint).await?).await?;
 
     let killed = Instant::now();
     let server = server.restart_dev(bench, FILES).await?;
@@ -64,12 +56,9 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
 
     let each = (full - empty) * 1024.0 / smoke::count(PODS) as f64;
     Ok(vec![
-        Figure::new("Deployment created to all pods ready", ready, Unit::Seconds).aim(30.0),
-        Figure::new("Resident memory, whole process", full, Unit::Mebibytes),
-        Figure::new("Resident memory per pod", each, Unit::Kibibytes).aim(48.0),
-        Figure::new("Idle CPU, of one core", 100.0 * cpu, Unit::Percent).aim(2.0),
-        Figure::new("First request to a pod, p50", first * 1000.0, Unit::Microseconds)
-            .baseline("second request", again * 1000.0),
+        Figure::new("Deployment created to all pods ready", ready, Unit::Seconds),
+        Figure::new("Resident memory per pod", each, Unit::Kibibytes),
+        Figure::new("Idle CPU, of one core", 100.0 * cpu, Unit::Percent),
         Figure::new("SIGKILL to all pods ready again", back, Unit::Seconds),
         Figure::new("Peak resident memory during recovery", peak, Unit::Mebibytes),
     ])
@@ -87,18 +76,4 @@ async fn back(endpoint: &Endpoint) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Median milliseconds for the first and the second request to a pod, each on a new connection.
-async fn first_requests(connection: &mut Connection) -> anyhow::Result<(f64, f64)> {
-    let list: Value =
-        serde_json::from_slice(&connection.expect(get(&format!("{}?limit={SAMPLE}", pods()))).await?)?;
-    let (mut first, mut again) = (Vec::new(), Vec::new());
-    for pod in list["items"].as_array().context("the pod list has no items")? {
-        let address = pod["status"]["podIP"].as_str().context("a pod has no address")?.parse()?;
-        let address = SocketAddr::new(address, PORT);
-        first.push(http_load::once(address).await?);
-        again.push(http_load::once(address).await?);
-    }
-    Ok((Latencies::new(first).p50_ms(), Latencies::new(again).p50_ms()))
 }

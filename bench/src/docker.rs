@@ -16,9 +16,6 @@ use crate::pods::{ReadyEvents, start};
 use crate::process::{Cores, Server};
 use crate::workload::namespace;
 
-/// The start of a pod, as a multiple of `docker run`.
-const AIM: f64 = 1.3;
-
 /// Arguments of `docker`.
 #[derive(Arguments)]
 pub(crate) struct Args {
@@ -46,14 +43,8 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
     }
     server.stop().await?;
     let (pods, runs) = (Latencies::new(pods), Latencies::new(runs));
-    let figure = |percentile: &str, pod: f64, run: f64| {
-        let what = format!("Create to Ready, {percentile}");
-        Figure::new(what, pod, Unit::Milliseconds).baseline("docker run", run)
-    };
-    Ok(vec![
-        figure("median", pods.p50_ms(), runs.p50_ms()).aim_ratio(AIM),
-        figure("longest", pods.max_ms(), runs.max_ms()),
-    ])
+    let figure = Figure::new("Create to Ready, median", pods.p50_ms(), Unit::Milliseconds);
+    Ok(vec![figure.baseline("docker run", runs.p50_ms())])
 }
 
 fn pod(name: &str, image: &str) -> String {

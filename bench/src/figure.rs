@@ -1,6 +1,6 @@
 //! Measured values, and the Markdown table in which they are printed.
 
-/// The unit of a figure. More is better for a rate, less for everything else.
+/// The unit of a figure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
     PerSecond,
@@ -42,19 +42,11 @@ pub(crate) struct Figure {
     unit: Unit,
     measured: f64,
     baseline: Option<(&'static str, f64)>,
-    aim: Option<Aim>,
-}
-
-/// A lower bound for a rate, an upper bound for everything else.
-#[derive(Debug, Clone, Copy)]
-enum Aim {
-    Value(f64),
-    Ratio(f64),
 }
 
 impl Figure {
     pub(crate) fn new(name: impl Into<String>, measured: f64, unit: Unit) -> Figure {
-        Figure { name: name.into(), unit, measured, baseline: None, aim: None }
+        Figure { name: name.into(), unit, measured, baseline: None }
     }
 
     /// Adds the value that `name` achieved in the same run, if it was measured.
@@ -63,38 +55,17 @@ impl Figure {
         Figure { baseline: value.map(|value| (name, value)), ..self }
     }
 
-    pub(crate) fn aim(self, value: f64) -> Figure {
-        Figure { aim: Some(Aim::Value(value)), ..self }
-    }
-
-    /// An aim for the ratio to the baseline.
-    pub(crate) fn aim_ratio(self, ratio: f64) -> Figure {
-        Figure { aim: Some(Aim::Ratio(ratio)), ..self }
-    }
-
     fn ratio(&self) -> Option<f64> {
         self.baseline.map(|(_, baseline)| self.measured / baseline)
     }
 
-    fn verdict(&self) -> Option<String> {
-        let (value, bound, suffix) = match self.aim? {
-            Aim::Value(bound) => (self.measured, bound, self.unit.suffix()),
-            Aim::Ratio(bound) => (self.ratio()?, bound, " ×"),
-        };
-        let (sign, is_met) =
-            if self.unit == Unit::PerSecond { ("≥", value >= bound) } else { ("≤", value <= bound) };
-        let bound = if bound < 100.0 { bound.to_string() } else { number(bound) };
-        Some(format!("{sign} {bound}{suffix}: {}", if is_met { "met" } else { "**missed**" }))
-    }
-
-    fn cells(&self) -> [Option<String>; 5] {
+    fn cells(&self) -> [Option<String>; 4] {
         let value = |value: f64| format!("{}{}", number(value), self.unit.suffix());
         [
             Some(self.name.clone()),
             Some(value(self.measured)),
             self.baseline.map(|(name, baseline)| format!("{} ({name})", value(baseline))),
             self.ratio().map(number),
-            self.verdict(),
         ]
     }
 }
@@ -110,7 +81,7 @@ pub(crate) fn compare(ours: Vec<Figure>, name: &'static str, theirs: &[Figure]) 
 
 /// A Markdown table without the columns that would be empty.
 pub(crate) fn table(figures: &[Figure]) -> String {
-    const HEAD: [&str; 5] = ["Measurement", "Isopod", "Baseline", "Ratio", "Aim"];
+    const HEAD: [&str; 4] = ["Measurement", "Isopod", "Baseline", "Ratio"];
     let rows: Vec<_> = figures.iter().map(Figure::cells).collect();
     let mut lines = vec!["|".to_owned(); rows.len() + 2];
     for (column, head) in HEAD.into_iter().enumerate() {
@@ -165,26 +136,26 @@ mod tests {
     }
 
     #[test]
-    fn aims_are_lower_bounds_for_rates_and_upper_bounds_for_times() {
+    fn figures_are_paired_with_baselines_by_name() {
         let ours = vec![
-            Figure::new("Creates", 6500.0, Unit::PerSecond).aim_ratio(6.0),
-            Figure::new("p99", 3.0, Unit::Milliseconds).aim_ratio(3.0),
-            Figure::new("List", 40.0, Unit::Milliseconds).aim(30.0),
+            Figure::new("Creates", 6500.0, Unit::PerSecond),
+            Figure::new("p99", 3.0, Unit::Milliseconds),
+            Figure::new("List", 40.0, Unit::Milliseconds),
         ];
         let theirs =
             [Figure::new("p99", 1.0, Unit::Milliseconds), Figure::new("Creates", 2e3, Unit::PerSecond)];
         let expected = "\
-| Measurement | Isopod  | Baseline    | Ratio | Aim                 |
-| ----------- | ------- | ----------- | ----- | ------------------- |
-| Creates     | 6,500/s | 2,000/s (k) | 3.25  | ≥ 6 ×: **missed**   |
-| p99         | 3.00 ms | 1.00 ms (k) | 3.00  | ≤ 3 ×: met          |
-| List        | 40.0 ms |             |       | ≤ 30 ms: **missed** |";
+| Measurement | Isopod  | Baseline    | Ratio |
+| ----------- | ------- | ----------- | ----- |
+| Creates     | 6,500/s | 2,000/s (k) | 3.25  |
+| p99         | 3.00 ms | 1.00 ms (k) | 3.00  |
+| List        | 40.0 ms |             |       |";
         assert_eq!(table(&compare(ours, "k", &theirs)), expected);
     }
 
     #[test]
-    fn an_aim_for_a_ratio_needs_a_baseline() {
-        let figure = Figure::new("Creates", 10.0, Unit::PerSecond).aim_ratio(6.0).baseline("k", None);
+    fn empty_columns_are_left_out() {
+        let figure = Figure::new("Creates", 10.0, Unit::PerSecond).baseline("k", None);
         assert_eq!(
             table(&[figure]),
             "| Measurement | Isopod |\n| ----------- | ------ |\n| Creates     | 10.0/s |"

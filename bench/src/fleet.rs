@@ -18,8 +18,7 @@ use crate::figure::{Figure, Unit, compare};
 use crate::load::drive;
 use crate::process::Server;
 use crate::smoke;
-use crate::watch::version_of;
-use crate::workload::{deployments, namespace, pods};
+use crate::workload::{deployments, namespace};
 
 const PODS_PER_NODE: usize = 30;
 /// Deployments per load.
@@ -76,26 +75,20 @@ async fn measure(bench: &Bench, nodes: usize, fail_over: bool) -> anyhow::Result
     }
     reach(&counters.running, pods, "pods running").await?;
     let (elapsed, busy) = (started.elapsed(), cpu(&members)?);
-    let last = Progress::read(&endpoints[0]).await?;
-    let (micros, writes) =
-        (busy.saturating_sub(before).as_secs_f64() * 1e6, (last.revision - first.revision) as f64);
+    let micros = busy.saturating_sub(before).as_secs_f64() * 1e6;
     tokio::time::sleep(smoke::time(IDLE)).await;
     let settled = cpu(&members)?;
     tokio::time::sleep(smoke::time(IDLE)).await;
     let idle = (cpu(&members)? - settled).div_duration_f64(smoke::time(IDLE));
-    let Progress { leader, term, .. } = Progress::read(&endpoints[0]).await?;
+    let Progress { leader, term } = Progress::read(&endpoints[0]).await?;
     let leader_kib = (members[leader].memory()?.anonymous_mib - empty_mib) * 1024.0;
     let per_pod = |total: f64| total / pods as f64;
     let mut figures = vec![
         Figure::new("Nodes", nodes as f64, Unit::Count),
-        Figure::new("Pods", pods as f64, Unit::Count),
         Figure::new("Pods created, bound and running", pods as f64 / elapsed.as_secs_f64(), Unit::PerSecond),
-        Figure::new("Members' CPU time per pod started", per_pod(micros), Unit::Microseconds).aim_ratio(1.3),
-        Figure::new("Writes per pod started", per_pod(writes), Unit::Count),
-        Figure::new("Members' CPU time per write", micros / writes, Unit::Microseconds),
-        Figure::new("Members' idle CPU time per pod and second", per_pod(idle * 1e6), Unit::Microseconds)
-            .aim_ratio(1.3),
-        Figure::new("Leader's memory per pod", per_pod(leader_kib), Unit::Kibibytes).aim_ratio(1.3),
+        Figure::new("Members' CPU time per pod started", per_pod(micros), Unit::Microseconds),
+        Figure::new("Members' idle CPU time per pod and second", per_pod(idle * 1e6), Unit::Microseconds),
+        Figure::new("Leader's memory per pod", per_pod(leader_kib), Unit::Kibibytes),
     ];
     if fail_over {
         figures.push(Figure::new("Elections under load", (term - first.term) as f64, Unit::Count));
@@ -111,33 +104,26 @@ async fn measure(bench: &Bench, nodes: usize, fail_over: bool) -> anyhow::Result
         figures.push(Figure::new("Leader killed to a new Deployment's pods running", took, Unit::Seconds));
         tokio::time::sleep(smoke::time(AFTER_FAILOVER)).await;
         let evicted = counters.evicted.load(Relaxed) as f64;
-        figures
-            .push(Figure::new("Pods evicted, also after killing the leader", evicted, Unit::Count).aim(0.0));
+        figures.push(Figure::new("Pods evicted, also after killing the leader", evicted, Unit::Count));
     }
     tasks.shutdown().await;
     Ok(figures)
 }
 
-/// The cluster's leader, term and revision.
+/// The cluster's leader and term.
 struct Progress {
     /// Its index among the members, which get their IDs in the order of joining.
     leader: usize,
     term: u64,
-    revision: u64,
 }
 
 impl Progress {
     async fn read(endpoint: &Endpoint) -> anyhow::Result<Progress> {
         let mut connection = Connection::open(endpoint).await?;
-        let revision = version_of(&mut connection, &pods()).await?.parse()?;
         let list: Value = serde_json::from_slice(&connection.expect(get("/isopod/v1/members")).await?)?;
         let leader = list["members"].as_array().into_iter().flatten().find(|member| member["leader"] == true);
         let id = leader.and_then(|leader| leader["id"].as_u64()).context("there is no leader")?;
-        Ok(Progress {
-            leader: usize::try_from(id)? - 1,
-            term: list["term"].as_u64().context("no term")?,
-            revision,
-        })
+        Ok(Progress { leader: usize::try_from(id)? - 1, term: list["term"].as_u64().context("no term")? })
     }
 }
 

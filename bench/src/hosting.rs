@@ -1,4 +1,4 @@
-//! Many applications in one namespace, each a one-pod Deployment with a Service: the cost of each should stay flat.
+//! Many applications in one namespace, each a one-pod Deployment with a Service.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use crate::pods::{ReadyEvents, warm_cluster};
 use crate::smoke;
 use crate::workload::{HELLO, deployments, service, services};
 
-/// Applications per measured batch.
+/// Applications per batch.
 const ROUND: usize = 1000;
 /// Connections that create them.
 const CREATORS: usize = 8;
@@ -28,21 +28,15 @@ pub(crate) struct Args {
     thousands: u8,
 }
 
-/// Measures one cluster as it fills.
 pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure>> {
     let (server, endpoint, mut ready_events) = warm_cluster(bench).await?;
     let (round, settle) = (smoke::count(ROUND), smoke::time(SETTLE));
     let (empty, all, began) = (server.resident_mib()?, usize::from(args.thousands) * round, Instant::now());
-    let mut figures = Vec::new();
     for first in (0..all).step_by(round) {
-        let before = server.cpu_time()?;
         tokio::try_join!(create(&endpoint, first..first + round), ready(&mut ready_events))?;
-        let each = server.cpu_time()?.saturating_sub(before).as_secs_f64() * 1000.0 / round as f64;
-        let what =
-            format!("CPU time to start an application, batch {} of {}", first / round + 1, args.thousands);
-        figures.push(Figure::new(what, each, Unit::Milliseconds));
     }
-    figures.push(Figure::new("Time until all are ready", began.elapsed().as_secs_f64(), Unit::Seconds));
+    let mut figures =
+        vec![Figure::new("Time until all are ready", began.elapsed().as_secs_f64(), Unit::Seconds)];
     tokio::time::sleep(settle).await;
     let before = server.cpu_time()?;
     tokio::time::sleep(settle).await;

@@ -31,9 +31,6 @@ const TURN: Duration = Duration::from_millis(600);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(50);
 const REDIS: &str = "Redis, appendfsync always";
-/// The minimum fraction of Redis' rate, and the maximum slowdown of API writes.
-const RATE_AIM: f64 = 0.7;
-const API_AIM: f64 = 2.0;
 
 /// Needs `redis-server` on the path.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
@@ -49,11 +46,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     };
 
     let mut figures = Vec::new();
-    for (what, path) in [
-        ("Set", "/kv/STORE/set/key/0123456789abcdef"),
-        ("Get", "/kv/STORE/get/key"),
-        ("Increment of one key", "/draft2/STORE/increment/counter/1"),
-    ] {
+    for (what, path) in [("Set", "/kv/STORE/set/key/0123456789abcdef"), ("Get", "/kv/STORE/get/key")] {
         let (paths, mut rates) =
             (["default", "redis"].map(|store| path.replace("STORE", store)), [vec![], vec![]]);
         for _ in 0..TURNS {
@@ -63,21 +56,17 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
         }
         let [built_in, redis] = rates.map(median);
         let figure = Figure::new(format!("{what}, {CALLERS} callers"), built_in, Unit::PerSecond);
-        figures.push(figure.baseline(REDIS, redis).aim_ratio(RATE_AIM));
+        figures.push(figure.baseline(REDIS, redis));
     }
 
-    let [mut idle, mut built_in, mut redis] = [const { Vec::new() }; 3];
+    let (mut idle, mut loaded) = (Vec::new(), Vec::new());
     for _ in 0..TURNS {
         idle.push(api_writes(&endpoint).await?.p99_ms());
-        for (store, p99) in [("default", &mut built_in), ("redis", &mut redis)] {
-            let path = format!("/draft2/{store}/increment/counter/1");
-            p99.push(tokio::try_join!(api_writes(&endpoint), load(&path))?.0.p99_ms());
-        }
+        let increments = load("/draft2/default/increment/counter/1");
+        loaded.push(tokio::try_join!(api_writes(&endpoint), increments)?.0.p99_ms());
     }
-    let [idle, built_in, redis] = [idle, built_in, redis].map(median);
-    let p99 = |what| Figure::new(what, built_in, Unit::Milliseconds);
-    figures.push(p99("API write p99 during the increments").baseline("idle", idle).aim_ratio(API_AIM));
-    figures.push(p99("The same, compared with increments on Redis").baseline(REDIS, redis));
+    let name = format!("API write while {CALLERS} callers increment a key, p99");
+    figures.push(Figure::new(name, median(loaded), Unit::Milliseconds).baseline("idle", median(idle)));
     server.stop().await?;
     Ok(figures)
 }

@@ -12,7 +12,7 @@ use crate::connection::Connection;
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit, median};
 use crate::http_load;
-use crate::process::{Cores, Memory, Server};
+use crate::process::{Cores, Server};
 use crate::smoke;
 use crate::workload::{App, HELLO, PORT, namespace, pod_address, push_as, replicate};
 
@@ -23,11 +23,7 @@ const ROUNDS: usize = 7;
 const ROUND: Duration = Duration::from_millis(500);
 /// The pause before the memory of an idle node is read.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Interval between memory samples under load.
-const SAMPLE: Duration = Duration::from_millis(100);
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The minimum fraction of the baseline's throughput.
-const AIM: f64 = 1.0;
 const BASELINE: &str = "wasmtime";
 
 #[derive(clap::Args)]
@@ -60,7 +56,7 @@ async fn measure(bench: &Bench, language: &str, file: &Path) -> anyhow::Result<V
     let plain_compile = started.elapsed().as_secs_f64();
 
     let server = Server::dev(bench, Cores::All).await?;
-    let empty = server.memory()?;
+    let empty = server.resident_mib()?;
     push_as(bench, &server.banner.kubeconfig, &component, APP.image).await?;
     let mut connection = Connection::open(&Endpoint::read(&server.banner.kubeconfig)?).await?;
     namespace(&mut connection).await?;
@@ -70,48 +66,27 @@ async fn measure(bench: &Bench, language: &str, file: &Path) -> anyhow::Result<V
     let pod = SocketAddr::new(pod_address(&mut connection, &APP).await?, PORT);
     http_load::once(pod).await.context("the first request to the pod failed")?;
     tokio::time::sleep(smoke::time(SETTLE)).await;
-    let idle = server.memory()?;
+    let idle = server.resident_mib()?;
 
     load(plain).await.context("load on the baseline host")?;
     load(pod).await.context("load on the pod")?;
-    let (mut ours, mut theirs, mut loaded) = (Vec::new(), Vec::new(), idle);
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for _ in 0..smoke::count(ROUNDS) {
         theirs.push(load(plain).await.context("load on the baseline host")?);
-        let (rate, peak) = tokio::try_join!(load(pod), peak_memory(&server)).context("load on the pod")?;
-        ours.push(rate);
-        loaded = loaded.max(peak);
+        ours.push(load(pod).await.context("load on the pod")?);
     }
     host.kill().await.context("cannot kill the baseline host")?;
     server.stop().await?;
 
     let figure = |what: &str, value, unit| Figure::new(format!("{language}: {what}"), value, unit);
-    let mut figures = vec![
+    Ok(vec![
         figure("compile and start", compile, Unit::Seconds).baseline(BASELINE, plain_compile),
-        figure("requests", median(ours), Unit::PerSecond).baseline(BASELINE, median(theirs)).aim_ratio(AIM),
-    ];
-    for (state, memory) in [("idle", idle), ("under load", loaded)] {
-        for (kind, mib, empty) in [
-            ("resident", memory.resident_mib, empty.resident_mib),
-            ("anonymous", memory.anonymous_mib, empty.anonymous_mib),
-        ] {
-            let what = format!("{kind} memory, {state}");
-            figures.push(figure(&what, mib, Unit::Mebibytes).baseline("no pod", empty));
-        }
-    }
-    Ok(figures)
+        figure("requests", median(ours), Unit::PerSecond).baseline(BASELINE, median(theirs)),
+        figure("resident memory, idle", idle, Unit::Mebibytes).baseline("no pod", empty),
+    ])
 }
 
 /// Requests per second in one round.
 async fn load(address: SocketAddr) -> anyhow::Result<f64> {
     Ok(http_load::run(address, &address.to_string(), CONNECTIONS, smoke::time(ROUND)).await?.per_second)
-}
-
-/// The highest readings during one round.
-async fn peak_memory(server: &Server) -> anyhow::Result<Memory> {
-    let (end, mut peak) = (Instant::now() + smoke::time(ROUND), server.memory()?);
-    while Instant::now() < end {
-        tokio::time::sleep(smoke::time(SAMPLE)).await;
-        peak = peak.max(server.memory()?);
-    }
-    Ok(peak)
 }

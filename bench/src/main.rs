@@ -1,5 +1,5 @@
 //! `isopod-bench`: measures Isopod and its peers and prints Markdown tables. `bench/run` drives it; see
-//! `docs/benchmarks.md`. A missed aim is reported, and is not an error.
+//! `docs/benchmarks.md`.
 //!
 //! Every benchmark is bounded in count and time, works in a temporary directory, and kills the processes that it
 //! started, also on Ctrl-C.
@@ -8,7 +8,6 @@ mod api;
 mod artifacts;
 mod backup;
 mod baseline_host;
-mod baseline_server;
 mod bench;
 mod compile;
 mod connection;
@@ -21,7 +20,6 @@ mod figure;
 mod fleet;
 mod hosting;
 mod http_load;
-mod in_process;
 mod key_value;
 mod languages;
 mod latency;
@@ -53,6 +51,9 @@ use clap::{Parser, Subcommand};
 use crate::bench::{Bench, Ticks};
 use crate::figure::{Figure, Unit, table};
 
+/// CPU steal is reported from this share on, at which it can determine a p99.
+const STEAL_PERCENT_MIN: f64 = 1.0;
+
 /// The allocator of the binary under test, so that the baselines are not at a disadvantage.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -76,14 +77,11 @@ struct Cli {
 enum Command {
     #[command(flatten)]
     Benchmark(Benchmark),
-    /// Run start, api, scale, scheduler, pods, density, serve and in-process, without peers
+    /// Run start, api, scale, scheduler, pods, density and serve, without peers
     All,
     /// Serve a component with plain wasmtime until standard input closes (the baseline of `serve`)
     #[command(alias = "plain-host")]
     BaselineHost(baseline_host::Args),
-    /// Sync posted objects to disk and forward them to watchers until standard input closes (a baseline of `api`)
-    #[command(alias = "plain-server")]
-    BaselineServer(baseline_server::Args),
     /// Serve one store member over etcd's gRPC API until standard input closes (used by `store` and `failover`)
     StoreMember(store::member::Args),
 }
@@ -92,7 +90,7 @@ enum Command {
 enum Benchmark {
     /// Startup time of `isopod demo` and `isopod dev`, and the cost of an idle cluster
     Start,
-    /// API creates, gets, patches, deletes, lists and watches, compared with kube-apiserver
+    /// API creates, gets, patches, lists and watches, compared with kube-apiserver
     Api(api::Kubernetes),
     /// Pod creates with Pod Security, a quota and a CEL policy, compared with kube-apiserver
     Admission(api::Kubernetes),
@@ -111,7 +109,7 @@ enum Benchmark {
     Density,
     /// The cost per application of thousands of Deployments with a Service each
     Hosting(hosting::Args),
-    /// Memory per application with 100 and 1,000 distinct artifacts
+    /// Memory per application with 500 distinct artifacts
     Artifacts,
     /// Compile time, memory and throughput of the JavaScript and Python templates, compared with plain wasmtime
     Languages(languages::Args),
@@ -129,8 +127,6 @@ enum Benchmark {
     Zero,
     /// HTTP throughput with 1,000 NetworkPolicies, compared with none
     NetworkPolicy,
-    /// The cost of a request without sockets, compared with plain wasmtime
-    InProcess,
     /// Key-value calls of a guest on the built-in store, compared with Redis; needs redis-server
     KeyValue,
     /// API throughput and latency at ten times the saturating load
@@ -175,7 +171,6 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Benchmark(benchmark) => report(&Bench::new(cli.dir)?, benchmark).await,
         Command::All => all(&Bench::new(cli.dir)?).await,
         Command::BaselineHost(args) => baseline_host::run(args).await,
-        Command::BaselineServer(args) => baseline_server::run(args).await,
         Command::StoreMember(args) => store::member::run(args).await,
     }
 }
@@ -184,7 +179,10 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
 async fn report(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<()> {
     let before = Ticks::now();
     let mut figures = Box::pin(measure(bench, benchmark)).await?;
-    figures.push(Figure::new("CPU steal during the run", before.steal_percent(), Unit::Percent));
+    let steal = before.steal_percent();
+    if steal >= STEAL_PERCENT_MIN {
+        figures.push(Figure::new("CPU steal during the run", steal, Unit::Percent));
+    }
     print(&table(&figures))
 }
 
@@ -209,7 +207,6 @@ async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figu
         Benchmark::Proxy => Box::pin(proxy::run(bench)).await,
         Benchmark::Zero => Box::pin(zero::run(bench)).await,
         Benchmark::NetworkPolicy => network_policy::run(bench).await,
-        Benchmark::InProcess => in_process::run(bench).await,
         Benchmark::KeyValue => key_value::run(bench).await,
         Benchmark::Overload => overload::run(bench).await,
         Benchmark::Neighbours(args) => neighbours::run(bench, &args).await,
@@ -229,7 +226,6 @@ async fn all(bench: &Bench) -> anyhow::Result<()> {
         ("pods", Benchmark::Pods),
         ("density", Benchmark::Density),
         ("serve", Benchmark::Serve),
-        ("in-process", Benchmark::InProcess),
     ] {
         print(&format!("\n## {name}\n"))?;
         if let Err(error) = report(bench, benchmark).await {
@@ -262,8 +258,7 @@ mod tests {
 
     #[test]
     fn earlier_names_of_commands_and_flags_still_parse() {
-        for line in ["crowd", "hostile memory --turns 9", "plain-host", "plain-server d", "store --kills 30"]
-        {
+        for line in ["crowd", "hostile memory --turns 9", "plain-host", "store --kills 30"] {
             let parsed = Cli::try_parse_from(["isopod-bench"].into_iter().chain(line.split(' ')));
             assert!(parsed.is_ok(), "{line}");
         }

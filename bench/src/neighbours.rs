@@ -8,9 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use bytes::Bytes;
 use isopod_node::local::HttpHandler;
-use isopod_node::runtime::{Config, Container, ContainerSpec, Instances, Reuse, Runtime};
+use isopod_node::runtime::{Config, Container, ContainerSpec, Runtime};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -21,55 +20,19 @@ use crate::latency::Latencies;
 use crate::{process, smoke, workload};
 
 const UNRULY: &[u8] = include_bytes!("../guests/unruly.wasm");
-static SCENARIOS: [Scenario; 23] = [
-    // Shows the noise of the machine.
-    Scenario { concurrency: 0, ..Scenario::new("Idle neighbour", "/") },
+static SCENARIOS: [Scenario; 6] = [
     Scenario::new("Infinite loop", "/spin"),
-    Scenario { concurrency: 400, ..Scenario::new("Infinite loop, 400 requests", "/spin") },
-    Scenario::new("Loop that yields every 1.5 ms", "/stutter?1500,1"),
-    Scenario::new("Loop that yields 20 times every 1.5 ms", "/stutter?1500,20"),
-    Scenario::new("Loop that yields every 0.7 ms", "/stutter?700,1"),
-    Scenario::new("Loop that yields every 0.1 ms", "/stutter?100,1"),
     Scenario {
         concurrency: 400,
         ..Scenario::new("Loop that yields every 0.1 ms, 400 requests", "/stutter?100,1")
     },
-    Scenario {
-        concurrency: 400,
-        instances: REUSED,
-        ..Scenario::new("Loop that yields every 0.1 ms, 400 requests, reused instances", "/stutter?100,1")
-    },
-    Scenario {
-        concurrency: 2,
-        memory_limit_bytes: 3 << 30,
-        ..Scenario::new("memory.fill of 1 GiB, 2 requests", "/bulk?fill")
-    },
-    Scenario {
-        concurrency: 2,
-        memory_limit_bytes: 5 << 30,
-        wat: Some(include_str!("../guests/parts.wat")),
-        ..Scenario::new("1 GiB strings between subcomponents, 2 requests", "/")
-    },
-    Scenario::new("Reads of 1 MiB of random bytes", "/bulk?random"),
     Scenario::new("Memory exhaustion", "/hog"),
     Scenario { cpu_limit_millis: Some(500), ..Scenario::new("Memory exhaustion, CPU limit 500m", "/hog") },
-    Scenario { wat: Some(include_str!("neighbours/tables.wat")), ..Scenario::new("Table exhaustion", "/") },
-    Scenario::new("Infinite recursion", "/recurse"),
-    Scenario::new("Handle exhaustion", "/handles"),
-    Scenario::new("Unbounded headers", "/host-memory?headers"),
-    Scenario::new("Short requests without pause", "/"),
-    Scenario { concurrency: 400, ..Scenario::new("Short requests without pause, 400 requests", "/") },
     Scenario::new("Log flood", "/flood?1000000"),
     Scenario::new("Request storm to a third pod", "/storm?5000"),
-    Scenario { calls_quiet_pod: true, ..Scenario::new("Request storm to the quiet pod", "/storm?5000") },
 ];
-const REUSED: Instances =
-    Instances::Reused(Reuse { requests: 1000, at_a_time: 1, idle: Duration::from_secs(60) });
 /// Pause between requests to the quiet pod.
 const PAUSE: Duration = Duration::from_micros(500);
-/// The quiet pod's p99, as a multiple of its p99 on a calm node.
-const AIM: f64 = 3.0;
-const STOP_AIM_MS: f64 = 20.0;
 
 /// Arguments of `neighbours`.
 #[derive(clap::Args)]
@@ -100,37 +63,22 @@ struct Scenario {
     name: &'static str,
     /// The request that triggers the behaviour.
     path: &'static str,
-    /// The component, if the behaviour needs instructions that compilers do not emit.
-    wat: Option<&'static str>,
     concurrency: usize,
-    instances: Instances,
-    memory_limit_bytes: u64,
     cpu_limit_millis: Option<u32>,
-    /// Whether its outbound requests go to the quiet pod or to a third one.
-    calls_quiet_pod: bool,
 }
 
 impl Scenario {
     const fn new(name: &'static str, path: &'static str) -> Self {
-        Self {
-            name,
-            path,
-            wat: None,
-            concurrency: 8,
-            instances: Instances::Fresh,
-            memory_limit_bytes: 64 << 20,
-            cpu_limit_millis: None,
-            calls_quiet_pod: false,
-        }
+        Self { name, path, concurrency: 8, cpu_limit_millis: None }
     }
 
-    /// Returns the quiet pod's latencies, and the time it took to stop the busy neighbour.
+    /// Returns the quiet pod's latencies.
     async fn run(
         &self,
         neighbour: &Container,
         quiet: &QuietPod,
         time: Duration,
-    ) -> anyhow::Result<(Latencies, Duration)> {
+    ) -> anyhow::Result<Latencies> {
         let (mut clients, is_over) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
         for _ in 0..smoke::count(self.concurrency) {
             let (handler, path, is_over) = (handler(neighbour)?, self.path, is_over.clone());
@@ -145,11 +93,9 @@ impl Scenario {
         }
         let latencies = quiet.latencies(time).await?;
         is_over.store(true, Ordering::Relaxed);
-        let stopping = Instant::now();
         neighbour.stop(Duration::ZERO).await;
-        let stop = stopping.elapsed();
         clients.shutdown().await;
-        Ok((latencies, stop))
+        Ok(latencies)
     }
 }
 
@@ -166,33 +112,23 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
     let containers = [plain("quiet", component).await?, plain("third", workload::COMPONENT).await?];
     let (quiet, third) = (QuietPod { handler: handler(&containers[0])?, path }, handler(&containers[1])?);
     let time = smoke::time(Duration::from_millis(args.millis.into()));
-    let (mut figures, mut slowest_request, mut slowest_stop) = (Vec::new(), 0.0_f64, Duration::ZERO);
+    let (mut figures, mut slowest_request) = (Vec::new(), 0.0_f64);
     for (index, scenario) in scenarios.into_iter().enumerate() {
-        let target = if scenario.calls_quiet_pod { &quiet.handler } else { &third };
-        let component = scenario.wat.map(wat::parse_str).transpose()?.map_or(UNRULY.into(), Bytes::from);
-        let configure = |spec: &mut ContainerSpec| {
-            (spec.instances, spec.cpu_limit_millis) = (scenario.instances, scenario.cpu_limit_millis);
-            spec.memory_limit_bytes = Some(scenario.memory_limit_bytes);
-        };
+        let configure = |spec: &mut ContainerSpec| spec.cpu_limit_millis = scenario.cpu_limit_millis;
         let (mut calm, mut loaded) = (Vec::new(), Vec::new());
         for round in 0..smoke::count(args.rounds.into()) {
             calm.push(quiet.latencies(time / 2).await?.p99_ms());
             let logs = directory.path().join(format!("neighbour-{index}-{round}"));
-            let outbound = Arc::new(Neighbour(target.clone()));
-            let neighbour = start(&runtime, component.clone(), &logs, outbound, configure).await?;
-            let (latencies, stop) = scenario.run(&neighbour, &quiet, time).await.context(scenario.name)?;
+            let outbound = Arc::new(Neighbour(third.clone()));
+            let neighbour = start(&runtime, UNRULY, &logs, outbound, configure).await?;
+            let latencies = scenario.run(&neighbour, &quiet, time).await.context(scenario.name)?;
             loaded.push(latencies.p99_ms());
             slowest_request = slowest_request.max(latencies.max_ms());
-            slowest_stop = slowest_stop.max(stop);
         }
         let figure = Figure::new(scenario.name, median(loaded), Unit::Milliseconds);
-        figures.push(figure.baseline("calm", median(calm)).aim_ratio(AIM));
+        figures.push(figure.baseline("calm", median(calm)));
     }
-    let slowest_stop = slowest_stop.as_secs_f64() * 1000.0;
-    figures.extend([
-        Figure::new("Slowest request to the quiet pod", slowest_request, Unit::Milliseconds),
-        Figure::new("Slowest stop of a neighbour", slowest_stop, Unit::Milliseconds).aim(STOP_AIM_MS),
-    ]);
+    figures.push(Figure::new("Slowest request to the quiet pod", slowest_request, Unit::Milliseconds));
     Ok(figures)
 }
 

@@ -18,7 +18,6 @@ const POLICIES: usize = 1000;
 const CONNECTIONS: usize = 32;
 const ROUNDS: usize = 21;
 const ROUND: Duration = Duration::from_millis(200);
-const AIM: f64 = 0.95;
 /// How long the node may take to apply a policy.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -30,29 +29,24 @@ const FRONT: App = App { name: "front", env: &[("BACKEND", "back:8080")], ..BACK
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let (plain, without) = Box::pin(cluster(bench, 0)).await?;
     let (guarded, with) = Box::pin(cluster(bench, smoke::count(POLICIES))).await?;
-    let mut figures = Vec::new();
-    for (index, what) in ["Requests from a client", "Requests that call another pod"].into_iter().enumerate()
-    {
-        let mut rates = [Vec::new(), Vec::new()];
-        for _ in 0..smoke::count(ROUNDS) {
-            rates[0].push(load(without[index]).await?);
-            rates[1].push(load(with[index]).await?);
-        }
-        let [without, with] = rates.map(median);
-        let figure = Figure::new(format!("{what}, 1,000 policies"), with, Unit::PerSecond);
-        figures.push(figure.baseline("none", without).aim_ratio(AIM));
+    let mut rates = [Vec::new(), Vec::new()];
+    for _ in 0..smoke::count(ROUNDS) {
+        rates[0].push(load(without).await?);
+        rates[1].push(load(with).await?);
     }
     plain.stop().await?;
     guarded.stop().await?;
-    Ok(figures)
+    let [without, with] = rates.map(median);
+    let figure = Figure::new("Requests that call another pod, 1,000 policies", with, Unit::PerSecond);
+    Ok(vec![figure.baseline("none", without)])
 }
 
 async fn load(address: SocketAddr) -> anyhow::Result<f64> {
     Ok(http_load::run(address, "bench", smoke::count(CONNECTIONS), smoke::time(ROUND)).await?.per_second)
 }
 
-/// Starts a cluster with `policies` policies. Returns it with the addresses of the Services `back` and `front`.
-async fn cluster(bench: &Bench, policies: usize) -> anyhow::Result<(Server, [SocketAddr; 2])> {
+/// Starts a cluster with `policies` policies. Returns it with the address of the Service `front`.
+async fn cluster(bench: &Bench, policies: usize) -> anyhow::Result<(Server, SocketAddr)> {
     let server = match policies {
         0 => Server::dev(bench, Cores::First).await?,
         _ => Server::second_dev(bench, Cores::First).await?,
@@ -60,7 +54,7 @@ async fn cluster(bench: &Bench, policies: usize) -> anyhow::Result<(Server, [Soc
     push_as(bench, &server.banner.kubeconfig, GREETER, BACK.image).await?;
     let mut connection = Connection::open(&Endpoint::read(&server.banner.kubeconfig)?).await?;
     namespace(&mut connection).await?;
-    let back: SocketAddr = format!("{}:{PORT}", deploy(&mut connection, &BACK, 1).await?).parse()?;
+    deploy(&mut connection, &BACK, 1).await?;
     let front: SocketAddr = format!("{}:{PORT}", deploy(&mut connection, &FRONT, 1).await?).parse()?;
     await_load(front, true).await?;
     let path = format!("/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}/networkpolicies");
@@ -82,7 +76,7 @@ async fn cluster(bench: &Bench, policies: usize) -> anyhow::Result<(Server, [Soc
         connection.expect(post(&path, policy.to_string())).await?;
     }
     await_load(front, true).await?;
-    Ok((server, [back, front]))
+    Ok((server, front))
 }
 
 /// Waits until requests succeed, or until they fail.

@@ -29,13 +29,9 @@ const CALLERS: usize = 10;
 const TIME: Duration = Duration::from_millis(1500);
 /// The order of the loads, symmetric so that store growth and machine slowdown favour neither.
 const ROUNDS: [usize; 4] = [PEAK, FLOOD, FLOOD, PEAK];
-/// The minimum throughput under flood, as a fraction of the peak.
-const AIM: f64 = 0.8;
 
 /// Gives these callers as many seats as the peak has requests, so that half of the flood finds the queues full.
 const LOW_LIMITS: [&str; 2] = ["--max-requests-inflight=256", "--max-mutating-requests-inflight=256"];
-/// The value of `Retry-After`, which client libraries honour.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The requests that the flood sends.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,51 +47,49 @@ struct Outcome {
     done: usize,
     rejected: usize,
     other: Vec<Duration>,
-    health: Vec<Duration>,
 }
 
 /// Measures a member whose queues can hold the flood, then one that rejects much of it.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let mut figures = Vec::new();
-    for (case, what, flags, pause) in [
-        ("Lists of 100", Workload::Lists, &[][..], Duration::ZERO),
-        ("Creates", Workload::Creates, &[], Duration::ZERO),
-        ("Creates, short queues", Workload::Creates, &LOW_LIMITS, RETRY_AFTER),
-        ("Creates, short queues, Retry-After ignored", Workload::Creates, &LOW_LIMITS, Duration::ZERO),
+    for (case, what, flags) in [
+        ("Lists of 100", Workload::Lists, &[][..]),
+        ("Creates, short queues", Workload::Creates, &LOW_LIMITS),
     ] {
         let server = Server::member_with(bench, flags).await?;
-        figures.extend(measure(server, case, what, smoke::time(pause)).await?);
+        figures.extend(measure(server, case, what).await?);
     }
     Ok(figures)
 }
 
-/// `pause` is the delay before a rejected client retries.
-async fn measure(server: Server, case: &str, what: Workload, pause: Duration) -> anyhow::Result<Vec<Figure>> {
+async fn measure(server: Server, case: &str, what: Workload) -> anyhow::Result<Vec<Figure>> {
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     let mut connection = Connection::open(&endpoint).await?;
     prepare(&mut connection).await?;
     let (mut peak, mut flood) = (Outcome::default(), Outcome::default());
     for connections in ROUNDS {
         let outcome = if connections == PEAK { &mut peak } else { &mut flood };
-        load(&endpoint, what, smoke::count(connections), pause, outcome)
+        load(&endpoint, what, smoke::count(connections), outcome)
             .await
             .with_context(|| format!("{case}, {connections} connections"))?;
     }
     server.stop().await?;
     let rate = |count: usize, time: Duration| count as f64 / time.as_secs_f64();
-    let p99 = |name: &str, flood, peak| {
-        Figure::new(format!("{case}: {name}, p99"), Latencies::new(flood).p99_ms(), Unit::Milliseconds)
-            .baseline(BASELINE, Latencies::new(peak).p99_ms())
-            .aim(1000.0)
-    };
-    Ok(vec![
+    let mut figures = vec![
         Figure::new(format!("{case}: succeeded"), rate(flood.done, flood.time), Unit::PerSecond)
-            .baseline(BASELINE, rate(peak.done, peak.time))
-            .aim_ratio(AIM),
-        Figure::new(format!("{case}: rejected"), rate(flood.rejected, flood.time), Unit::PerSecond),
-        p99("another client's get", flood.other, peak.other),
-        p99("/readyz", flood.health, peak.health),
-    ])
+            .baseline(BASELINE, rate(peak.done, peak.time)),
+    ];
+    if flood.rejected > 0 {
+        figures.push(Figure::new(
+            format!("{case}: rejected"),
+            rate(flood.rejected, flood.time),
+            Unit::PerSecond,
+        ));
+    }
+    let [flooded, calm] = [flood.other, peak.other].map(|other| Latencies::new(other).p99_ms());
+    let other = Figure::new(format!("{case}: another client's get, p99"), flooded, Unit::Milliseconds);
+    figures.push(other.baseline(BASELINE, calm));
+    Ok(figures)
 }
 
 /// Creates the namespace and the objects to read, and grants its service accounts all permissions.
@@ -124,12 +118,11 @@ async fn prepare(connection: &mut Connection) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs `connections` closed-loop clients as [`CALLERS`] identities, plus one well-behaved client and one health check.
+/// Runs `connections` closed-loop clients as [`CALLERS`] identities, plus one well-behaved client.
 async fn load(
     endpoint: &Endpoint,
     what: Workload,
     connections: usize,
-    pause: Duration,
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
     let stop = Arc::new(AtomicBool::new(false));
@@ -137,7 +130,7 @@ async fn load(
     for _ in 0..connections {
         open.push(Connection::open(endpoint).await?);
     }
-    let (other, health) = (Connection::open(endpoint).await?, Connection::open(endpoint).await?);
+    let other = Connection::open(endpoint).await?;
     let mut flood = JoinSet::new();
     for (index, connection) in open.into_iter().enumerate() {
         let caller = format!("caller-{}", index % CALLERS);
@@ -152,17 +145,11 @@ async fn load(
             }
             Workload::Lists => get(&format!("/api/v1/namespaces/{NAMESPACE}/secrets")),
         };
-        flood.spawn(send_until_stopped(connection, caller, Arc::clone(&stop), pause, make));
+        flood.spawn(send_until_stopped(connection, caller, Arc::clone(&stop), make));
     }
     let path = format!("/api/v1/namespaces/{NAMESPACE}/secrets/read-1");
     let other =
-        tokio::spawn(send_until_stopped(other, "other".to_owned(), Arc::clone(&stop), pause, move |_| {
-            get(&path)
-        }));
-    let health =
-        tokio::spawn(send_until_stopped(health, "other".to_owned(), Arc::clone(&stop), pause, |_| {
-            get("/readyz")
-        }));
+        tokio::spawn(send_until_stopped(other, "other".to_owned(), Arc::clone(&stop), move |_| get(&path)));
     tokio::time::sleep(smoke::time(TIME)).await;
     stop.store(true, Ordering::Relaxed);
     outcome.time += smoke::time(TIME);
@@ -171,19 +158,18 @@ async fn load(
         outcome.done += done.len();
         outcome.rejected += rejected;
     }
-    let ((other, refused), (health, _)) = (other.await??, health.await??);
+    let (other, refused) = other.await??;
     ensure!(refused == 0, "the well-behaved client was rejected {refused} times");
     outcome.other.extend(other);
-    outcome.health.extend(health);
     Ok(())
 }
 
-/// Sends requests until `stop` is set. Returns the latencies of successful requests and the number of rejections.
+/// Sends requests until `stop` is set, ignoring `Retry-After`. Returns the latencies of successful requests and the
+/// number of rejections.
 async fn send_until_stopped(
     mut connection: Connection,
     caller: String,
     stop: Arc<AtomicBool>,
-    pause: Duration,
     make: impl Fn(usize) -> ApiRequest,
 ) -> anyhow::Result<(Vec<Duration>, usize)> {
     let user = HeaderValue::from_str(&format!("system:serviceaccount:{NAMESPACE}:{caller}"))?;
@@ -197,12 +183,7 @@ async fn send_until_stopped(
         let sent = Instant::now();
         let (status, body) = connection.fetch(request).await?;
         match status {
-            StatusCode::TOO_MANY_REQUESTS => {
-                rejected += 1;
-                if !pause.is_zero() {
-                    tokio::time::sleep(pause).await;
-                }
-            }
+            StatusCode::TOO_MANY_REQUESTS => rejected += 1,
             status if status.is_success() => done.push(sent.elapsed()),
             status => anyhow::bail!("{status}: {}", String::from_utf8_lossy(&body).trim()),
         }

@@ -12,15 +12,15 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::bench::Bench;
 use crate::connection::{Connection, delete, post};
 use crate::endpoint::Endpoint;
-use crate::figure::{Figure, Unit, number};
+use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
 use crate::process::{Cores, Server};
 use crate::smoke;
 use crate::watch::{Event, Watch, version_of};
 use crate::workload::{namespace, pod, pods, push};
 
-/// Number of pods started sequentially.
-const COUNT: usize = 200;
+/// Capacity of the channel of Ready events.
+const EVENTS: usize = 200;
 /// Number of connections that create pods at a fixed rate, round-robin; as many delete them.
 const CREATORS: u32 = 8;
 /// Timeout for one pod, including compilation for the first.
@@ -30,17 +30,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 struct Rate {
     per_second: u32,
     count: usize,
-    /// Target p50 and p99, in milliseconds.
-    aims: Option<(f64, f64)>,
 }
 
-const RATES: [Rate; 2] = [
-    Rate { per_second: 200, count: 800, aims: Some((5.0, 25.0)) },
-    Rate { per_second: 1_000, count: 4_000, aims: None },
-];
-
+const STEADY: Rate = Rate { per_second: 200, count: 800 };
 /// More than two cores can sustain.
-const SATURATION: Rate = Rate { per_second: 3_000, count: 8_000, aims: None };
+const SATURATION: Rate = Rate { per_second: 3_000, count: 8_000 };
 
 impl Rate {
     fn count(&self) -> usize {
@@ -60,45 +54,17 @@ pub(crate) async fn warm_cluster(bench: &Bench) -> anyhow::Result<(Server, Endpo
     Ok((server, endpoint, ready_events))
 }
 
-/// Starts pods sequentially, then at fixed rates. Each is deleted once it is ready.
+/// Starts pods at a steady rate, then at saturation. Each is deleted once it is ready.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let (server, endpoint, mut ready_events) = warm_cluster(bench).await?;
-    let mut connection = Connection::open(&endpoint).await?;
-    let mut one_by_one = Vec::with_capacity(COUNT);
-    for index in 0..smoke::count(COUNT) {
-        let name = format!("single-{index}");
-        one_by_one.push(start(&mut connection, &mut ready_events, &name, pod(&name)).await?);
-    }
-    let mut figures = latencies("one at a time", one_by_one, None);
-    for rate in &RATES {
-        let (durations, _) = paced(&endpoint, &mut ready_events, rate).await?;
-        figures.extend(latencies(
-            &format!("{} pods/s", number(rate.per_second.into())),
-            durations,
-            rate.aims,
-        ));
-    }
-    let before = server.cpu_time()?;
+    let steady = Latencies::new(paced(&endpoint, &mut ready_events, &STEADY).await?.0);
     let (_, most) = paced(&endpoint, &mut ready_events, &SATURATION).await?;
-    let cpu_ms = server.cpu_time()?.saturating_sub(before).as_secs_f64() * 1000.0 / SATURATION.count() as f64;
-    figures.extend([
-        Figure::new("Pods created, ready and deleted, at saturation", most, Unit::PerSecond).aim(1_000.0),
-        Figure::new("CPU time of a pod's lifecycle, at saturation", cpu_ms, Unit::Milliseconds),
-    ]);
     server.stop().await?;
-    Ok(figures)
-}
-
-fn latencies(load: &str, durations: Vec<Duration>, aims: Option<(f64, f64)>) -> Vec<Figure> {
-    let latencies = Latencies::new(durations);
-    let figure = |percentile: &str, ms| {
-        Figure::new(format!("Create to Ready, {load}, {percentile}"), ms, Unit::Milliseconds)
-    };
-    let (p50, p99) = (figure("p50", latencies.p50_ms()), figure("p99", latencies.p99_ms()));
-    match aims {
-        Some((p50_aim, p99_aim)) => vec![p50.aim(p50_aim), p99.aim(p99_aim)],
-        None => vec![p50, p99],
-    }
+    Ok(vec![
+        Figure::new("Create to Ready, 200 pods/s, p50", steady.p50_ms(), Unit::Milliseconds),
+        Figure::new("Create to Ready, 200 pods/s, p99", steady.p99_ms(), Unit::Milliseconds),
+        Figure::new("Pods created, ready and deleted, at saturation", most, Unit::PerSecond),
+    ])
 }
 
 /// Creates one pod, waits until it is ready, and deletes it. Returns the time to readiness.
@@ -204,7 +170,7 @@ impl ReadyEvents {
         let version = version_of(connection, &pods()).await?;
         let mut watch =
             Watch::open(endpoint, &format!("{}?watch=true&resourceVersion={version}", pods())).await?;
-        let (sender, seen) = mpsc::channel(COUNT);
+        let (sender, seen) = mpsc::channel(EVENTS);
         let watcher = tokio::spawn(async move {
             let mut known = HashSet::new();
             while let Some(line) = watch.next().await? {

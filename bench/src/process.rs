@@ -56,8 +56,6 @@ pub(crate) struct Banner {
     /// Milliseconds from startup to readiness.
     pub(crate) ready_ms: u64,
     pub(crate) kubeconfig: std::path::PathBuf,
-    /// URL of the ingress address; a member without a node has none.
-    pub(crate) ingress: Option<String>,
 }
 
 /// The memory of a process.
@@ -66,16 +64,6 @@ pub(crate) struct Memory {
     pub(crate) resident_mib: f64,
     /// The part of the resident memory that no file backs.
     pub(crate) anonymous_mib: f64,
-}
-
-impl Memory {
-    /// The higher value of each kind.
-    pub(crate) fn max(self, other: Memory) -> Memory {
-        Memory {
-            resident_mib: self.resident_mib.max(other.resident_mib),
-            anonymous_mib: self.anonymous_mib.max(other.anonymous_mib),
-        }
-    }
 }
 
 /// A running cluster or member. Dropping it kills the process and removes its directory.

@@ -68,8 +68,8 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
             alternate([0, 1, 2].map(|index| contender(addresses[index], host, vec![processes[index]])))
                 .await?;
         let figure = Figure::new(format!("{what} to a backend, per core"), ours, Unit::PerSecond);
-        figures.push(figure.clone().baseline("nginx", nginx).aim_ratio(1.0));
-        figures.push(figure.baseline("HAProxy", haproxy).aim_ratio(1.0));
+        figures.push(figure.clone().baseline("nginx", nginx));
+        figures.push(figure.baseline("HAProxy", haproxy));
     }
     for (what, host, flag) in [("fresh", HOSTS[2], None), ("reused", HOSTS[3], Some("--reuse"))] {
         let (wasmtime, address) = baseline_host::start(flag, Cores::First).await?;
@@ -80,7 +80,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
                 .await?;
         let figure =
             Figure::new(format!("HTTPS to a Wasm pod, {what} instances, per core"), ours, Unit::PerSecond);
-        figures.push(figure.baseline("nginx and wasmtime", theirs).aim_ratio(1.3));
+        figures.push(figure.baseline("nginx and wasmtime", theirs));
     }
     server.stop().await?;
     Ok(figures)

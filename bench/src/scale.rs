@@ -40,19 +40,12 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let server = server.restart_member(bench).await?;
     endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     let started = ready(&server, &endpoint).await?;
-    figures.push(Figure::new("Restart to /readyz, 10,000 objects", started, Unit::Milliseconds).aim(600.0));
+    figures.push(Figure::new("Restart to /readyz, 10,000 objects", started, Unit::Milliseconds));
 
     fill(&endpoint, smoke::count(SOME)..smoke::count(ALL)).await?;
     let mut connection = Connection::open(&endpoint).await?;
-    for (what, value, expected) in [("none", "none", 0), ("100", "v-7", ALIKE)] {
-        let took = selected(&mut connection, value, expected).await?;
-        let figure = Figure::new(
-            format!("Label selector that matches {what} of 100,000 objects"),
-            took,
-            Unit::Milliseconds,
-        );
-        figures.push(figure.aim(2.0));
-    }
+    let took = selected(&mut connection).await?;
+    figures.push(Figure::new("Label selector that matches 100 of 100,000 objects", took, Unit::Milliseconds));
     figures.push(Figure::new("Resident memory, 100,000 objects", server.resident_mib()?, Unit::Mebibytes));
     server.stop().await?;
     Ok(figures)
@@ -88,16 +81,16 @@ async fn fill(endpoint: &Endpoint, numbers: std::ops::Range<usize>) -> anyhow::R
     Ok(())
 }
 
-/// The median time of a list of the objects whose label has this value, in milliseconds.
-async fn selected(connection: &mut Connection, value: &str, expected: usize) -> anyhow::Result<f64> {
+/// The median time of a list of the objects that share one label value, in milliseconds.
+async fn selected(connection: &mut Connection) -> anyhow::Result<f64> {
     let mut durations = Vec::with_capacity(RUNS);
     for _ in 0..RUNS {
         let started = Instant::now();
-        let list = connection.expect(get(&format!("{}?labelSelector=app%3D{value}", maps()))).await?;
+        let list = connection.expect(get(&format!("{}?labelSelector=app%3Dv-7", maps()))).await?;
         durations.push(started.elapsed());
         let list: serde_json::Value = serde_json::from_slice(&list)?;
         let found = list["items"].as_array().map_or(0, Vec::len);
-        ensure!(found == expected, "the selector matched {found} objects, expected {expected}");
+        ensure!(found == ALIKE, "the selector matched {found} objects, expected {ALIKE}");
     }
     Ok(Latencies::new(durations).p50_ms())
 }

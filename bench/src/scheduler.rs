@@ -1,5 +1,5 @@
-//! The scheduler and the controllers that feed it, on a member whose nodes are only API objects. Times run from the
-//! create until a watcher sees the binding.
+//! The scheduler, on a member whose nodes are only API objects. Times run from the create until a watcher sees the
+//! binding.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::load::drive;
 use crate::process::Server;
 use crate::smoke;
 use crate::watch::{Watch, version_of};
-use crate::workload::{NAMESPACE, namespace, pods};
+use crate::workload::{namespace, pods};
 
 /// Connections over which pods are created.
 const CONNECTIONS: usize = 64;
@@ -33,32 +33,16 @@ enum Rules {
     AntiAffinity,
 }
 
-/// Measures each load on a new member.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let small = Cluster::start(bench, 20).await?;
     let mut figures = vec![small.single().await.context("single pods")?];
-    let rate = small.bind(2_000, Rules::Plain).await.context("2,000 pods")?;
-    figures
-        .push(Figure::new("2,000 pods on 20 nodes, created and bound", rate, Unit::PerSecond).aim(3_000.0));
     small.server.stop().await?;
-
-    let cluster = Cluster::start(bench, 20).await?;
-    let took = cluster.deploy(smoke::count(1_000)).await.context("Deployment")?.as_secs_f64() * 1000.0;
-    figures.push(
-        Figure::new("Deployment of 1,000, until its pods exist", took, Unit::Milliseconds).aim(1_000.0),
-    );
-    cluster.server.stop().await?;
 
     let large = Cluster::start(bench, 1_000).await?;
     let rate = large.bind(1_000, Rules::AntiAffinity).await.context("pods with anti-affinity")?;
-    figures.push(
-        Figure::new("1,000 pods with required anti-affinity on 1,000 nodes", rate, Unit::PerSecond)
-            .aim(1_000.0),
-    );
+    figures.push(Figure::new("1,000 pods with required anti-affinity on 1,000 nodes", rate, Unit::PerSecond));
     let rate = large.bind(10_000, Rules::Plain).await.context("10,000 pods")?;
-    figures.push(
-        Figure::new("10,000 pods on 1,000 nodes, created and bound", rate, Unit::PerSecond).aim(3_000.0),
-    );
+    figures.push(Figure::new("10,000 pods on 1,000 nodes, created and bound", rate, Unit::PerSecond));
     large.server.stop().await?;
     Ok(figures)
 }
@@ -94,12 +78,11 @@ impl Cluster {
         for index in 0..smoke::count(SINGLES) {
             let sent = Instant::now();
             connection.expect(pod("single", index, Rules::Plain)).await?;
-            bound.until(is_bound, 1).await?;
+            bound.until(1).await?;
             took.push(sent.elapsed());
         }
         let p50 = Latencies::new(took).p50_ms();
-        let figure = Figure::new("One pod, create to bound, p50", p50, Unit::Milliseconds);
-        Ok(figure.aim(5.0))
+        Ok(Figure::new("One pod, create to bound, p50", p50, Unit::Milliseconds))
     }
 
     /// Creates `count` pods as fast as possible. Returns bindings per second, counted from the first create.
@@ -110,30 +93,10 @@ impl Cluster {
         let make = move |index| pod(&prefix, index, rules);
         let started = Instant::now();
         let creates = drive(&self.endpoint, CONNECTIONS, count, make);
-        let (created, all_bound) = tokio::join!(creates, bound.until(is_bound, count));
+        let (created, all_bound) = tokio::join!(creates, bound.until(count));
         created.context("creates")?;
         all_bound?;
         Ok(count as f64 / started.elapsed().as_secs_f64())
-    }
-
-    /// Time from creating a Deployment to observing all its pods.
-    async fn deploy(&self, replicas: usize) -> anyhow::Result<Duration> {
-        let mut connection = Connection::open(&self.endpoint).await?;
-        let mut created = Seen::watch(&self.endpoint, &mut connection).await?;
-        let labels = json!({ "app": format!("web-{replicas}") });
-        let deployment = json!({
-            "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": format!("web-{replicas}") },
-            "spec": {
-                "replicas": replicas,
-                "selector": { "matchLabels": labels },
-                "template": { "metadata": { "labels": labels }, "spec": pod_spec(Rules::Plain, "") },
-            },
-        });
-        let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments");
-        let started = Instant::now();
-        connection.expect(post(&path, deployment.to_string())).await?;
-        created.until(is_new, replicas).await?;
-        Ok(started.elapsed())
     }
 }
 
@@ -147,13 +110,13 @@ impl Seen {
         Ok(Seen(Watch::open(endpoint, &path).await?))
     }
 
-    /// Waits until `count` events have matched `is_wanted`.
-    async fn until(&mut self, is_wanted: fn(&str) -> bool, count: usize) -> anyhow::Result<()> {
+    /// Waits until `count` pods are bound. Bound pods are never updated here, so each counts once.
+    async fn until(&mut self, count: usize) -> anyhow::Result<()> {
         let seen = async {
             let mut seen = 0;
             while seen < count {
                 let line = self.0.next().await?.context("the watch ended")?;
-                seen += usize::from(is_wanted(std::str::from_utf8(&line)?));
+                seen += usize::from(std::str::from_utf8(&line)?.contains(r#""nodeName":""#));
             }
             anyhow::Ok(())
         };
@@ -162,15 +125,6 @@ impl Seen {
             format!("the events of {count} pods did not arrive within {} s", TIMEOUT.as_secs())
         })?
     }
-}
-
-/// Bound pods are never updated here, so each pod matches once.
-fn is_bound(event: &str) -> bool {
-    event.contains(r#""nodeName":""#)
-}
-
-fn is_new(event: &str) -> bool {
-    event.starts_with(r#"{"type":"ADDED""#)
 }
 
 fn node(index: usize) -> Value {

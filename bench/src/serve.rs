@@ -1,8 +1,7 @@
-//! HTTP throughput of Wasm pods compared with plain wasmtime, the cost of a call through a Service, and the latency of
-//! a quiet pod next to a saturated one.
+//! HTTP throughput of Wasm pods compared with plain wasmtime, and the cost of a call through a Service.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context as _;
 
@@ -12,7 +11,6 @@ use crate::connection::Connection;
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit, median};
 use crate::http_load;
-use crate::latency::Latencies;
 use crate::load::Outcome;
 use crate::process::{Cores, Server, can_pin};
 use crate::smoke;
@@ -28,14 +26,6 @@ const ROUNDS: usize = 11;
 const ROUND: Duration = Duration::from_millis(200);
 /// Duration of the load before the first round.
 const WARM_UP: Duration = Duration::from_millis(200);
-/// Minimum fractions of the baseline's throughput: through a Service, directly to a pod, and with reused instances.
-const AIMS: [f64; 3] = [0.8, 0.95, 0.9];
-/// The load that saturates the node: connections, rounds, and duration of a round.
-const FLOOD: (usize, usize, Duration) = (256, 3, Duration::from_millis(600));
-/// Pause between requests to a quiet pod.
-const PAUSE: Duration = Duration::from_millis(2);
-/// The quiet pod's p99, as a multiple of its p99 on a calm node.
-const QUIET_AIM: f64 = 3.0;
 const BASELINE: &str = "wasmtime";
 
 /// The hello sample with reused instances.
@@ -55,8 +45,7 @@ struct Contender {
     rounds: Vec<Outcome>,
 }
 
-/// Measures the baseline host, the ingress address, the Service's own address and that of a pod; then components that call each
-/// other.
+/// Measures the baseline host, a Service and a pod; then components that call each other.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     if !can_pin() {
         eprintln!("warning: servers and clients share all cores; pinning needs two cores and taskset");
@@ -67,10 +56,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     push_as(bench, kubeconfig, GREETER, BACK.image).await?;
     let mut connection = Connection::open(&Endpoint::read(kubeconfig)?).await?;
     namespace(&mut connection).await?;
-    let ingress = server.banner.ingress.as_deref().and_then(|url| url.strip_prefix("http://"));
-    let ingress: SocketAddr = ingress.context("dev has no ingress address")?.parse()?;
     let service = Contender::service(&mut connection, &HELLO).await?;
-    let by_name = Contender::new(ingress, format!("hello.{NAMESPACE}.localhost:{}", ingress.port()));
     let pod = Contender::pod(&mut connection, &HELLO).await?;
     deploy(&mut connection, &REUSED, 1).await?;
     let kept = Contender::pod(&mut connection, &REUSED).await?;
@@ -83,18 +69,14 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let (mut reused_host, reused_plain) = baseline_host::start(["--reuse"], Cores::First).await?;
 
     let mut figures = Vec::new();
-    let rounds = alternate([Contender::plain(fresh), by_name, service, pod], CONNECTIONS);
-    let [plain, by_name, service, pod] = rounds.await?;
-    figures.push(throughput("Requests through the ingress", &by_name, &plain, AIMS[0]));
-    figures.push(throughput("Requests through a Service", &service, &plain, AIMS[0]));
-    figures.push(throughput("Requests to a pod", &pod, &plain, AIMS[1]));
+    let rounds = alternate([Contender::plain(fresh), service, pod], CONNECTIONS);
+    let [plain, service, pod] = rounds.await?;
+    figures.push(throughput("Requests through a Service", &service, &plain));
+    figures.push(throughput("Requests to a pod", &pod, &plain));
     let [plain, kept] = alternate([Contender::plain(reused_plain), kept], CONNECTIONS).await?;
-    figures.push(throughput("Requests to a pod, reused instances", &kept, &plain, AIMS[2]));
+    figures.push(throughput("Requests to a pod, reused instances", &kept, &plain));
     for host in [&mut fresh_host, &mut reused_host] {
         host.kill().await.context("cannot kill the baseline host")?;
-    }
-    for (how, busy) in [("fresh", &pod), ("reused", &kept)] {
-        figures.extend(flood(how, busy, &callers[0].1).await?);
     }
     for (how, back, front) in callers {
         let [back, front] = alternate([back, front], 1).await?;
@@ -104,24 +86,6 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     }
     server.stop().await?;
     Ok(figures)
-}
-
-/// Saturates `busy`, in rounds with and without a few requests to `quiet`.
-async fn flood(how: &str, busy: &Contender, quiet: &Contender) -> anyhow::Result<[Figure; 2]> {
-    let (connections, rounds, time) = (FLOOD.0, smoke::count(FLOOD.1), smoke::time(FLOOD.2));
-    let [mut alone, mut together, mut calm, mut flooded] = [const { Vec::new() }; 4];
-    for _ in 0..rounds {
-        calm.push(quiet.probe(time).await?.p99_ms());
-        alone.push(busy.load(connections, time).await?.per_second);
-        let (load, waits) = tokio::try_join!(busy.load(connections, time), quiet.probe(time))?;
-        together.push(load.per_second);
-        flooded.push(waits.p99_ms());
-    }
-    let busy = format!("{} connections, {how} instances", FLOOD.0);
-    let latency =
-        Figure::new(format!("Quiet pod next to one with {busy}, p99"), median(flooded), Unit::Milliseconds);
-    let rate = Figure::new(format!("Requests to the pod with {busy}"), median(together), Unit::PerSecond);
-    Ok([latency.baseline("calm", median(calm)).aim_ratio(QUIET_AIM), rate.baseline("alone", median(alone))])
 }
 
 /// Loads the contenders alternately, for several rounds.
@@ -141,10 +105,8 @@ async fn alternate<const N: usize>(
     Ok(contenders)
 }
 
-fn throughput(name: &str, ours: &Contender, baseline: &Contender, aim: f64) -> Figure {
-    Figure::new(name, ours.per_second(), Unit::PerSecond)
-        .baseline(BASELINE, baseline.per_second())
-        .aim_ratio(aim)
+fn throughput(name: &str, ours: &Contender, baseline: &Contender) -> Figure {
+    Figure::new(name, ours.per_second(), Unit::PerSecond).baseline(BASELINE, baseline.per_second())
 }
 
 impl Contender {
@@ -171,16 +133,6 @@ impl Contender {
     async fn load(&self, connections: usize, time: Duration) -> anyhow::Result<Outcome> {
         let outcome = http_load::run(self.address, &self.host, smoke::count(connections), time).await;
         outcome.with_context(|| format!("load on {} ({})", self.host, self.address))
-    }
-
-    /// Sends sequential requests for `time`, each on a new connection.
-    async fn probe(&self, time: Duration) -> anyhow::Result<Latencies> {
-        let (begin, mut waits) = (Instant::now(), Vec::new());
-        while begin.elapsed() < time {
-            waits.push(http_load::once(self.address).await?);
-            tokio::time::sleep(PAUSE).await;
-        }
-        Ok(Latencies::new(waits))
     }
 
     fn per_second(&self) -> f64 {

@@ -1,4 +1,5 @@
-//! Creates and deletes many pods repeatedly, to detect leaks of memory, descriptors, threads and tasks.
+//! Creates and deletes many pods repeatedly, to detect leaks of memory, descriptors, threads and tasks. A ratio above
+//! 1.05 suggests one.
 
 use std::time::Duration;
 
@@ -21,8 +22,6 @@ const WARM: usize = 2;
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Pause for delayed clean-up to finish.
 const SETTLE: Duration = Duration::from_secs(15);
-/// The maximum ratio of final usage to usage after warm-up.
-const SLACK: f64 = 1.05;
 
 /// Arguments of `soak`.
 #[derive(clap::Args)]
@@ -69,7 +68,7 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
     let figure = |what: &str, unit, of: fn(&Usage) -> f64| {
         let [before, after] = [before, after].map(|rounds| median(rounds.iter().map(of).collect()));
         let what = format!("{what} after {count} rounds");
-        Figure::new(what, after, unit).baseline("earlier rounds", before).aim_ratio(SLACK)
+        Figure::new(what, after, unit).baseline("earlier rounds", before)
     };
     Ok(vec![
         figure("Resident memory", Unit::Mebibytes, |usage| usage.memory_mib),

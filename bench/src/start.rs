@@ -27,11 +27,9 @@ const IDLE: Duration = Duration::from_secs(5);
 /// Measures startup, then idle cost.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let mut fresh = Vec::new();
-    let mut again = Vec::new();
     for _ in 0..smoke::count(RUNS) {
         let directory = directory(&bench.dir)?;
         fresh.push(demo(bench, directory.path()).await?);
-        again.push(demo(bench, directory.path()).await?);
     }
     let mut ready = Vec::new();
     for _ in 1..smoke::count(RUNS) {
@@ -48,16 +46,10 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
             "`isopod demo`, start to first response, new directory",
             Latencies::new(fresh).p50_ms(),
             Unit::Milliseconds,
-        )
-        .aim(2000.0),
-        Figure::new(
-            "`isopod demo`, start to first response, existing directory",
-            Latencies::new(again).p50_ms(),
-            Unit::Milliseconds,
         ),
         Figure::new("`isopod dev`, start to ready", Latencies::new(ready).p50_ms(), Unit::Milliseconds),
-        Figure::new("`isopod dev`, idle, resident memory", memory, Unit::Mebibytes).aim(80.0),
-        Figure::new("`isopod dev`, idle CPU, of one core", cpu, Unit::Percent).aim(1.0),
+        Figure::new("`isopod dev`, idle, resident memory", memory, Unit::Mebibytes),
+        Figure::new("`isopod dev`, idle CPU, of one core", cpu, Unit::Percent),
     ])
 }
 

@@ -14,7 +14,6 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use rustix::process::Signal;
 
 use self::cluster::{Cluster, Kind};
 use self::load::{Operation, Window};
@@ -24,8 +23,6 @@ use crate::{disk, smoke};
 
 const LOAD: Duration = Duration::from_millis(1500);
 const WARM_UP: Duration = Duration::from_millis(300);
-const WRITERS: [(usize, &str); 3] = [(1, "1 client"), (64, "64 clients"), (1000, "1,000 clients")];
-/// Clients of all other loads.
 const CLIENTS: usize = 64;
 /// The data with which memory and restart are measured.
 const OBJECTS: usize = 100_000;
@@ -76,23 +73,17 @@ async fn measure(bench: &Bench, kind: &Kind, size: usize) -> anyhow::Result<Vec<
     eprintln!("  {}: {members}", kind.name());
     let cluster = Cluster::start(kind, &bench.dir, size, kind.default_timers()).await?;
     let mut figures = Vec::new();
-    for (clients, label) in WRITERS {
-        let name = format!("{members}, puts, {label}");
-        let [rate, p99, cpu] =
-            drive(&cluster, cluster.leader().await?, &name, clients, Operation::Put).await?;
-        figures.extend([rate, p99]);
-        figures.extend((clients == CLIENTS).then_some(cpu));
-    }
-    let (leader, name) =
-        (cluster.leader().await?, format!("{members}, linearizable gets, {CLIENTS} clients"));
-    let [rate, ..] = drive(&cluster, leader, &name, CLIENTS, Operation::Get).await?;
-    figures.push(rate);
-    if size > 2 {
-        let name = format!("{members}, puts, {CLIENTS} clients, one follower suspended");
-        // Dropping the cluster kills the suspended process too.
-        cluster.signal((leader + 1) % size, Signal::STOP)?;
-        let [rate, ..] = drive(&cluster, leader, &name, CLIENTS, Operation::Put).await?;
+    if size > 1 {
+        let [rate, ..] = drive(&cluster, &format!("{members}, puts, 1 client"), 1, Operation::Put).await?;
         figures.push(rate);
+    }
+    let name = format!("{members}, puts, {CLIENTS} clients");
+    let [rate, p99, cpu] = drive(&cluster, &name, CLIENTS, Operation::Put).await?;
+    figures.push(rate);
+    if size > 1 {
+        let name = format!("{members}, linearizable gets, {CLIENTS} clients");
+        let [gets, ..] = drive(&cluster, &name, CLIENTS, Operation::Get).await?;
+        figures.extend([p99, cpu, gets]);
     }
     drop(cluster);
     if size == 1 {
@@ -101,17 +92,17 @@ async fn measure(bench: &Bench, kind: &Kind, size: usize) -> anyhow::Result<Vec<
     Ok(figures)
 }
 
-/// Loads one member. Returns the rate, the p99, and the CPU time of all members per request.
+/// Loads the leader. Returns the rate, the p99, and the CPU time of all members per request.
 async fn drive(
     cluster: &Cluster,
-    member: usize,
     name: &str,
     clients: usize,
     operation: Operation,
 ) -> anyhow::Result<[Figure; 3]> {
+    let leader = cluster.leader().await?;
     let (before, begin) = (cluster.cpu_time()?, Instant::now() + smoke::time(WARM_UP));
     let window = Window { begin, end: begin + smoke::time(LOAD) };
-    let outcome = load::run(cluster.address(member), smoke::count(clients), operation, window).await;
+    let outcome = load::run(cluster.address(leader), smoke::count(clients), operation, window).await;
     let outcome = outcome.with_context(|| name.to_owned())?;
     let cpu = cluster.cpu_time()?.saturating_sub(before).as_secs_f64() * 1e6 / outcome.completed as f64;
     Ok([

@@ -24,13 +24,13 @@ pub(crate) async fn run(bench: &Bench, kubernetes: &Kubernetes) -> anyhow::Resul
         namespace(&mut Connection::open(&plane.endpoint).await?).await?;
     }
     let count = smoke::count(CREATES);
-    let before = alternate(&planes, "Pod creates, no policy", 64, count, |index| create("a", index)).await?;
+    let [before, _] = alternate(&planes, "Pod creates, no policy", count, |index| create("a", index)).await?;
     for plane in &planes {
         confine(&mut Connection::open(&plane.endpoint).await?).await.context("installing the policies")?;
     }
     let name = "Pod creates with Pod Security, a quota and a CEL policy";
-    let [rate, cpu] = alternate(&planes, name, 64, count, |index| create("b", index)).await?;
-    Ok(before.into_iter().chain([rate.aim_ratio(6.0), cpu]).collect())
+    let [after, _] = alternate(&planes, name, count, |index| create("b", index)).await?;
+    Ok(vec![before, after])
 }
 
 fn create(prefix: &str, index: usize) -> ApiRequest {

@@ -1,4 +1,4 @@
-//! Latency from sending a create to its event, with one watcher and with a hundred.
+//! Latency from sending a create to its event at each of 100 watchers.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use crate::watch::{Watch, version_of};
 use crate::workload::pods;
 
 /// Number of watchers, each on its own connection.
-const MANY: usize = 100;
+const WATCHERS: usize = 100;
 /// Number of pods to create.
 const COUNT: usize = 120;
 /// Interval between creates.
@@ -25,29 +25,19 @@ const PACE: Duration = Duration::from_millis(20);
 /// Timeout for all events to arrive after the last create.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Measures both, and removes the pods.
+/// Removes its pods afterwards.
 pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
-    let mut figures = Vec::new();
-    for (watchers, label) in [(1, "1 watcher"), (MANY, "100 watchers")] {
-        let latencies = events(endpoint, watchers).await.context(label)?;
-        for (percentile, ms) in [("p50", latencies.p50_ms()), ("p99", latencies.p99_ms())] {
-            figures.push(Figure::new(
-                format!("Create to watch event, {label}, {percentile}"),
-                ms,
-                Unit::Milliseconds,
-            ));
-        }
-    }
-    Ok(figures)
+    let p99 = events(endpoint).await?.p99_ms();
+    Ok(vec![Figure::new("Create to watch event, 100 watchers, p99", p99, Unit::Milliseconds)])
 }
 
 /// Returns the latency of each event at each watcher.
-pub(super) async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Result<Latencies> {
+async fn events(endpoint: &Endpoint) -> anyhow::Result<Latencies> {
     let mut connection = Connection::open(endpoint).await?;
     let version = version_of(&mut connection, &pods()).await?;
     let path = format!("{}?watch=true&resourceVersion={version}", pods());
     let mut watching = JoinSet::new();
-    for _ in 0..smoke::count(watchers) {
+    for _ in 0..smoke::count(WATCHERS) {
         watching.spawn(seen(Watch::open(endpoint, &path).await?));
     }
     let mut sent = Vec::with_capacity(COUNT);
@@ -58,7 +48,7 @@ pub(super) async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Resu
         sent.push(Instant::now());
         connection.expect(post(&pods(), minimal_pod(&format!("w-{index}")))).await?;
     }
-    let mut durations = Vec::with_capacity(COUNT * watchers);
+    let mut durations = Vec::with_capacity(COUNT * WATCHERS);
     let all = async {
         while let Some(seen) = watching.join_next().await {
             durations.extend(seen??.into_iter().map(|(index, at)| at.duration_since(sent[index])));

@@ -72,12 +72,8 @@ pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
     };
     tokio::time::timeout(TIMEOUT, all).await.context("timed out waiting for watch events")??;
     drop(open);
-    let latencies = Latencies::new(durations);
-    Ok(vec![
-        Figure::new("Create to watch event, 10,000 watchers, p50", latencies.p50_ms(), Unit::Milliseconds),
-        Figure::new("Create to watch event, 10,000 watchers, p99", latencies.p99_ms(), Unit::Milliseconds)
-            .aim(60.0),
-    ])
+    let p99 = Latencies::new(durations).p99_ms();
+    Ok(vec![Figure::new("Create to watch event, 10,000 watchers, p99", p99, Unit::Milliseconds)])
 }
 
 /// Opens one connection with its watches, and waits for their response headers.

@@ -148,11 +148,6 @@ impl Cluster {
         process.wait().await.map(drop).context("cannot wait for a member")
     }
 
-    pub(super) fn signal(&self, index: usize, signal: Signal) -> anyhow::Result<()> {
-        let process = self.members[index].process.as_ref().and_then(Child::id);
-        send(signal, process.context("the member is not running")?)
-    }
-
     /// Restarts a member on its existing data, and waits until it responds.
     pub(super) async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
         self.spawn(index)?;

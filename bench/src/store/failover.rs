@@ -51,28 +51,20 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
         Some(binary) => Some(measure(bench, &Kind::Etcd(binary.clone()), kills).await.context("etcd")?),
         None => None,
     };
-    type Select = fn(&Outages) -> &Latencies;
-    let (short, long): (Select, Select) = (|all| &all.short_timers, |all| &all.long_timers);
-    let rows: [(&str, Select, Select); 5] = [
-        ("Leader killed, both with a 200 ms election timeout", short, short),
-        ("Leader killed, both with a 1,000 ms election timeout", long, long),
-        ("Leader killed, each with its defaults (200 and 1,000 ms)", short, long),
-        ("Leadership transfer", |all| &all.transfers, |all| &all.transfers),
-        ("Graceful shutdown of the leader", |all| &all.shutdowns, |all| &all.shutdowns),
-    ];
-    let mut figures = Vec::new();
-    for (name, select_ours, select_theirs) in rows {
-        type Statistic = fn(&Latencies) -> f64;
-        let statistics: [(&str, Statistic); 2] =
-            [("median", Latencies::p50_ms), ("longest", Latencies::max_ms)];
-        for (statistic, value) in statistics {
-            let baseline = theirs.as_ref().map(|theirs| value(select_theirs(theirs)));
-            let figure =
-                Figure::new(format!("{name}, {statistic}"), value(select_ours(&ours)), Unit::Milliseconds);
-            figures.push(figure.baseline("etcd", baseline));
-        }
-    }
-    Ok(figures)
+    type Value = fn(&Outages) -> f64;
+    let row = |name: &str, of_ours: Value, of_theirs: Value| {
+        Figure::new(name, of_ours(&ours), Unit::Milliseconds).baseline("etcd", theirs.as_ref().map(of_theirs))
+    };
+    let alike = |name: &str, value: Value| row(name, value, value);
+    let (short, long): (Value, Value) = (|all| all.short_timers.p50_ms(), |all| all.long_timers.p50_ms());
+    Ok(vec![
+        alike("Leader killed, both with a 200 ms election timeout, median", short),
+        alike("Leader killed, both with a 200 ms election timeout, longest", |all| all.short_timers.max_ms()),
+        alike("Leader killed, both with a 1,000 ms election timeout, median", long),
+        row("Leader killed, each with its defaults (200 and 1,000 ms), median", short, long),
+        alike("Leadership transfer, median", |all| all.transfers.p50_ms()),
+        alike("Graceful shutdown of the leader, median", |all| all.shutdowns.p50_ms()),
+    ])
 }
 
 async fn measure(bench: &Bench, kind: &Kind, kills: usize) -> anyhow::Result<Outages> {

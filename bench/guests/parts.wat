@@ -1,1 +1,0 @@
-../../tests/guests/parts.wat
