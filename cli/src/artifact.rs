@@ -1,7 +1,5 @@
 //! An OCI artifact in memory: a manifest and its blobs. The same content always gives the same digest.
 
-use std::fmt::Write as _;
-
 use bytes::Bytes;
 use isopod_spec::component::{self, Form, Outline, World, missing_imports};
 use serde_json::{Value, json};
@@ -146,11 +144,7 @@ pub(crate) fn entry_point(outline: &Outline) -> Option<World> {
 }
 
 fn digest(content: &[u8]) -> String {
-    let mut text = String::from("sha256:");
-    for byte in Sha256::digest(content) {
-        write!(text, "{byte:02x}").expect("writing to a string");
-    }
-    text
+    format!("sha256:{}", hex::encode(Sha256::digest(content)))
 }
 
 #[cfg(test)]

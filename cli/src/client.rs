@@ -8,7 +8,6 @@ use anyhow::Context as _;
 use http::header::WARNING;
 use http::{Request, StatusCode, request};
 use http_body_util::BodyExt as _;
-use isopod_http_proxy::Proxies;
 use kube::client::ClientBuilder;
 use kube::config::{Kubeconfig, KubeconfigError};
 use kube::core::Status;
@@ -46,7 +45,7 @@ impl Connection {
     /// The cluster's address and CA, and the user's credentials.
     pub(crate) async fn config(&self) -> anyhow::Result<Config> {
         let (read, origin) = self.read()?;
-        let config = Box::pin(kubeconfig::config(read, self.context.as_deref(), &proxies())).await;
+        let config = Box::pin(kubeconfig::config(read, self.context.as_deref())).await;
         config.with_context(|| format!("cannot use the kubeconfig {origin}"))
     }
 
@@ -77,11 +76,6 @@ impl Connection {
             });
         read.context("no cluster found: start one with `isopod dev`, or pass --kubeconfig")
     }
-}
-
-/// The proxies of this process's environment.
-pub(crate) fn proxies() -> Proxies {
-    Proxies::new(|name| std::env::var(name).ok())
 }
 
 /// A client whose connection errors name the server and the proxy.

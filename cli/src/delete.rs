@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use http::Request;
 use http::header::CONTENT_TYPE;
+use isopod_retry::Backoff;
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -149,7 +150,7 @@ async fn wait_until_gone(
 ) -> anyhow::Result<()> {
     let began = tokio::time::Instant::now();
     for (object, uid) in deleted {
-        let mut pause = Duration::from_millis(20);
+        let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         while client::find(client, &object.path()).await?.is_some_and(|now| now["metadata"]["uid"] == *uid) {
             if began.elapsed() >= timeout {
                 let ObjectRef { kind, namespace, name } = object;
@@ -159,8 +160,7 @@ async fn wait_until_gone(
                     kind.singular
                 );
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_secs(1));
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
     Ok(())

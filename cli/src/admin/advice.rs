@@ -5,7 +5,6 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use isopod_control::run::{RunError, SetupError, StartError};
-use isopod_node::proxy;
 
 /// The remedy for one cause in an error's chain, if there is a known one.
 pub(super) fn for_cause(cause: &(dyn Error + 'static)) -> Option<String> {
@@ -37,7 +36,7 @@ fn listener(cause: &(dyn Error + 'static)) -> Option<(&'static str, SocketAddr)>
     if let Some(StartError::Listen { address, for_members, .. }) = start_error(cause) {
         return Some((if *for_members { "--peer-listen" } else { "--listen" }, *address));
     }
-    let proxy::Error::Ingress { address, .. } = cause.downcast_ref()?;
+    let isopod_proxy::Error::Ingress { address, .. } = cause.downcast_ref()?;
     Some(("--ingress", *address))
 }
 

@@ -1,8 +1,7 @@
 //! `isopod backup`: saves everything that the control plane needs to a file, verifies such a file, and restores from it.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
@@ -10,6 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use futures::{AsyncRead, AsyncReadExt as _};
 use http::Request;
 use isopod_control::backup::{self, PacedFile, Passphrase, Summary};
+use isopod_fs::Replacement;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
@@ -121,7 +121,7 @@ fn check_blobs(summary: &Summary) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes to a temporary file first, so that `file` is only ever replaced by a verified backup.
+/// Replaces `file` only with a verified backup.
 async fn save(
     connection: &Connection,
     file: &Path,
@@ -135,20 +135,12 @@ async fn save(
         }
         body => Download(Box::pin(body.context("cannot start the backup")?)),
     };
-    let draft = file.with_added_extension("partial");
-    let writing = || format!("cannot write {}", file.display());
-    // A leftover file may have another mode.
-    drop(fs::remove_file(&draft));
-    let into = File::options().write(true).create_new(true).mode(0o600).open(&draft).with_context(writing)?;
-    let saved = block_in_place(|| {
-        let mut into = PacedFile::new(into);
-        let summary = backup::copy(body, &mut into, passphrase)?;
-        into.finish()?;
-        fs::rename(&draft, file)?;
-        let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(directory.unwrap_or(Path::new(".")))?.sync_all().map(|()| summary)
+    let saved = block_in_place(|| -> io::Result<Summary> {
+        let replacement = Replacement::create(file, 0o600)?;
+        let summary = backup::copy(body, &mut PacedFile::new(replacement.file().try_clone()?), passphrase)?;
+        replacement.commit().map(|()| summary)
     });
-    saved.inspect_err(|_| drop(fs::remove_file(&draft))).with_context(writing)
+    saved.with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// A response body for blocking code.

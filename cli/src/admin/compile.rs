@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use isopod_node::runtime::{self, Compiler, Config, Options, Runtime, Scheduling};
+use isopod_wasm::{Compiler, Config, Options, Runtime, Scheduling};
 
 /// The hidden command that a compiler process runs.
 pub(crate) const COMMAND: &str = "compile-for-node";
@@ -22,7 +22,7 @@ pub(crate) struct RuntimeArgs {
     #[arg(long, env = "ISOPOD_GUEST_SCHEDULING", value_name = "MODE", value_enum, default_value_t = GuestScheduling::Fair)]
     guest_scheduling: GuestScheduling,
     /// CPU time that compiling one WebAssembly artifact may use, summed over all threads
-    #[arg(long, env = "ISOPOD_COMPILE_CPU_SECONDS", value_name = "N", default_value_t = runtime::DEFAULT_COMPILE_TIME.as_secs(), value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(long, env = "ISOPOD_COMPILE_CPU_SECONDS", value_name = "N", default_value_t = isopod_wasm::DEFAULT_COMPILE_TIME.as_secs(), value_parser = clap::value_parser!(u64).range(1..=86_400))]
     compile_cpu_seconds: u64,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Args {
 
 /// Compiles standard input. The parent process adds context to any error.
 pub(crate) fn run(args: &Args) -> ExitCode {
-    match runtime::compile(args.memory) {
+    match isopod_wasm::compile(args.memory) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             crate::output::note(error);

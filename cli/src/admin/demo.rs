@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use http_body_util::{BodyExt as _, Empty};
-use hyper_util::client::legacy::Client as HttpClient;
-use hyper_util::rt::TokioExecutor;
+use http_body_util::BodyExt as _;
+use isopod_http::{Body, Pool};
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::{Api, Client};
 
@@ -145,10 +144,9 @@ async fn first_response(banner: &Banner, host: &str) -> anyhow::Result<String> {
 }
 
 async fn request(banner: &Banner, host: &str) -> anyhow::Result<String> {
-    let client = HttpClient::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
-    let request =
-        http::Request::get(format!("http://{}/", banner.ingress)).header("host", host).body(Empty::new())?;
-    let response = client.request(request).await.context("cannot connect to the ingress address")?;
+    let request = http::Request::get(format!("http://{}/", banner.ingress)).header("host", host);
+    let response = Pool::tcp(None).send(request.body(Body::default())?).await;
+    let response = response.context("cannot connect to the ingress address")?;
     let status = response.status();
     let body = response.into_body().collect().await.context("cannot read the response")?.to_bytes();
     let text = String::from_utf8_lossy(&body).into_owned();

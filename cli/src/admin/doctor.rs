@@ -14,8 +14,6 @@ use isopod_control::membership::upgrade::{MemberReport, STATUS};
 use jiff::Timestamp;
 use kube::Client;
 use rustix::process::{Resource, getrlimit};
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
 use serde_json::Value;
 
 use self::checks::{Finding, Level, Window};
@@ -158,7 +156,7 @@ fn certificates(config: &kube::Config) -> Vec<Finding> {
         (Some(data), _) => base64::Engine::decode(&base64::engine::general_purpose::STANDARD, data).ok(),
         (None, file) => file.as_ref().and_then(|file| std::fs::read(file).ok()),
     };
-    let own = pem.and_then(|pem| seconds_left(&CertificateDer::from_pem_slice(&pem).ok()?));
+    let own = pem.and_then(|pem| seconds_left(&isopod_tls::pem::certificate(pem).ok()?));
     let authority = authority
         .map(|left| checks::certificate("the cluster's CA", left, 180, "rotate it: see `isopod ca --help`"));
     let own = own.map(|left| {

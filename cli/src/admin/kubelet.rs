@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use isopod_node::agent::leave::Leave;
-use isopod_node::pressure::{self, Thresholds};
+use isopod_agent::agent::shutdown::ShutdownMode;
+use isopod_agent::pressure::{self, Thresholds};
 
 use crate::duration;
 
@@ -25,10 +25,10 @@ fn time(text: &str) -> Result<Duration, String> {
 
 impl Args {
     /// What happens to pods when the node stops.
-    pub(crate) fn leave(&self) -> Leave {
+    pub(crate) fn shutdown_mode(&self) -> ShutdownMode {
         match self.shutdown_grace_period {
-            Duration::ZERO => Leave::AtOnce,
-            period => Leave::EndPods { period, critical: self.shutdown_grace_period_critical_pods },
+            Duration::ZERO => ShutdownMode::AtOnce,
+            period => ShutdownMode::EndPods { period, critical: self.shutdown_grace_period_critical_pods },
         }
     }
 }

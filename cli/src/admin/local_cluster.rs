@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
+use isopod_agent::agent::shutdown::ShutdownMode;
+use isopod_agent::pressure::Thresholds;
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::ranges::{PREFIX_MAX, parse};
 use isopod_control::run::{Config, Limits, Member, StartMode};
 use isopod_control::security::ca::{IssuedCertificate, LIFE};
-use isopod_node::agent::leave::Leave;
-use isopod_node::docker::Choice;
-use isopod_node::pressure::Thresholds;
-use isopod_node::proxy::Sharing;
+use isopod_docker::Choice;
 use isopod_node::run::{Config as NodeConfig, Node, Options};
+use isopod_node_net::listener::Sharing;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -235,7 +235,8 @@ fn node_configs(
 ) -> anyhow::Result<Vec<NodeConfig>> {
     let sharing = if args.nodes > 1 { Sharing::WithOtherNodes } else { Sharing::Alone };
     let nodes = data_dir.join("nodes");
-    isopod_control::create_directory(&nodes).with_context(|| format!("cannot create {}", nodes.display()))?;
+    isopod_fs::create_private_directory(&nodes)
+        .with_context(|| format!("cannot create {}", nodes.display()))?;
     let runtime = compile::runtime(nodes.join("code"), &args.wasm)?;
     let configs = ranges.into_iter().zip(1..).map(|(pod_cidr, number)| {
         let address = IpAddr::V4(Ipv4Addr::new(127, 0, 0, number));
@@ -264,7 +265,7 @@ fn node_configs(
             egress: args.network.egress(),
             eviction: args.eviction.config(Thresholds::of_a_workstation),
             // The whole cluster stops with its nodes, so pods are kept for the next start.
-            leave: Leave::StopContainers { period: STOP_CONTAINERS },
+            leave: ShutdownMode::StopContainers { period: STOP_CONTAINERS },
             // Certificates are issued again at every start.
             keep: None,
             name,

@@ -6,12 +6,12 @@
 
 mod json;
 
-use std::fs::{self, File};
-use std::io::{self, IsTerminal as _, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, IsTerminal as _};
+use std::path::Path;
 use std::sync::Mutex;
 
 use anyhow::Context as _;
+use isopod_fs::RotatingFile;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -21,46 +21,6 @@ use crate::output::{self, Format};
 pub(crate) const FILE: &str = "isopod.log";
 /// Size at which the log file is rotated; the kubelet's default for container logs.
 const FILE_BYTES: u64 = 10 << 20;
-
-/// A log file that is renamed to `<name>.1` when it is full.
-struct Rotating {
-    path: PathBuf,
-    file: File,
-    bytes: u64,
-    bytes_max: u64,
-}
-
-impl Rotating {
-    /// Opens the file for appending.
-    fn open(path: PathBuf, bytes_max: u64) -> io::Result<Self> {
-        let file = File::options().create(true).append(true).open(&path)?;
-        Ok(Self { bytes: file.metadata()?.len(), path, file, bytes_max })
-    }
-
-    fn rotate(&mut self) -> io::Result<()> {
-        match fs::rename(&self.path, self.path.with_added_extension("1")) {
-            // The file was deleted, or the previous rotation failed after the rename.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            renamed => renamed?,
-        }
-        *self = Self::open(self.path.clone(), self.bytes_max)?;
-        Ok(())
-    }
-}
-
-impl Write for Rotating {
-    /// The logger writes one line per call, so no line is split across two files.
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if self.bytes > 0 && self.bytes + line.len() as u64 > self.bytes_max {
-            self.rotate()?;
-        }
-        self.file.write(line).inspect(|written| self.bytes += *written as u64)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
-}
 
 /// Makes a directive for `isopod_control` or `isopod_node` cover all crates of that part. Targets match by prefix.
 fn with_sub_crates(filter: &str) -> String {
@@ -99,10 +59,10 @@ fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool
 
 /// Logs to `<data>/isopod.log`, appending.
 pub(crate) fn to_file(data_dir: &Path) -> anyhow::Result<()> {
-    isopod_control::create_directory(data_dir)
+    isopod_fs::create_private_directory(data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     let path = data_dir.join(FILE);
-    let file = Rotating::open(path.clone(), FILE_BYTES);
+    let file = RotatingFile::open(&path, 0o666, FILE_BYTES);
     let file = file.with_context(|| format!("cannot write the log file {}", path.display()))?;
     start(Mutex::new(file), false, Format::Text);
     Ok(())
@@ -116,27 +76,6 @@ pub(crate) fn to_stderr(format: Format) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_log_keeps_its_last_two_files_of_whole_lines() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join(FILE);
-        let files =
-            || [FILE, "isopod.log.1"].map(|name| fs::read_to_string(directory.path().join(name)).unwrap());
-        let write = |log: &mut Rotating, lines: &[&str]| {
-            lines.iter().for_each(|line| log.write_all(line.as_bytes()).unwrap());
-        };
-        write(&mut Rotating::open(path.clone(), 8).unwrap(), &["one\n", "two\n", "three\n"]);
-        assert_eq!(files(), ["three\n", "one\ntwo\n"]);
-
-        let mut log = Rotating::open(path.clone(), 8).unwrap();
-        write(&mut log, &["four\n"]);
-        assert_eq!(files(), ["four\n", "three\n"], "what an earlier run wrote counts");
-
-        fs::remove_file(&path).unwrap();
-        write(&mut log, &["longer than a file\n"]);
-        assert_eq!(files(), ["longer than a file\n", "three\n"]);
-    }
 
     #[test]
     fn a_filter_for_the_node_covers_its_crates() {

@@ -1,17 +1,16 @@
 //! `isopod snapshot`: saves the cluster state to a file, checks such a file, and restores a cluster from it.
 
-use std::ffi::OsString;
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use futures::AsyncReadExt as _;
 use http::Request;
 use isopod_control::backup::PacedFile;
 use isopod_control::membership::data_dir;
 use isopod_control::membership::protocol::SNAPSHOT;
 use isopod_control::run::{Saved, inspect};
+use isopod_fs::Replacement;
 use kube::Client;
 use serde_json::json;
 
@@ -114,30 +113,11 @@ fn note_missing(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Downloads to a temporary file first, so that `file` is only ever replaced by a verified snapshot.
+/// Replaces `file` only with a verified snapshot.
 async fn save(client: &Client, file: &Path) -> anyhow::Result<Saved> {
-    let mut partial: OsString = file.as_os_str().to_owned();
-    partial.push(".new");
-    let partial = PathBuf::from(partial);
-    let outcome = fetch(client, &partial).await;
-    if outcome.is_err() {
-        // The file may not exist; the original error is the one to report.
-        drop(std::fs::remove_file(&partial));
-    }
-    let saved = outcome?;
-    let synced = std::fs::rename(&partial, file)
-        .and_then(|()| std::fs::File::open(file.with_file_name("."))?.sync_all());
-    synced.with_context(|| format!("cannot write {}", file.display()))?;
-    Ok(saved)
-}
-
-async fn fetch(client: &Client, partial: &Path) -> anyhow::Result<Saved> {
-    let writing = || format!("cannot write {}", partial.display());
-    // It holds every Secret: only its owner may read it, whatever the mode of a leftover file.
-    drop(std::fs::remove_file(partial));
-    let mut options = std::fs::File::options();
-    let into = options.write(true).create_new(true).mode(0o600).open(partial).with_context(writing)?;
-    let mut into = PacedFile::new(into);
+    let writing = || format!("cannot write {}", file.display());
+    let replacement = Replacement::create(file, 0o600).with_context(writing)?;
+    let mut into = PacedFile::new(replacement.file().try_clone().with_context(writing)?);
     let request = Request::get(SNAPSHOT).body(Vec::new())?;
     let mut body = Box::pin(client.request_stream(request).await?);
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -148,11 +128,9 @@ async fn fetch(client: &Client, partial: &Path) -> anyhow::Result<Saved> {
         }
         into.write_all(&chunk[..read]).with_context(writing)?;
     }
-    into.finish().with_context(writing)?;
-    match inspect(partial) {
-        Ok(saved) => Ok(saved),
-        Err(error) => bail!("the member sent an invalid snapshot: {error}"),
-    }
+    let saved = inspect(replacement.temporary()).context("the member sent an invalid snapshot")?;
+    replacement.commit().with_context(writing)?;
+    Ok(saved)
 }
 
 fn show(saved: &Saved, output: Format) -> anyhow::Result<()> {

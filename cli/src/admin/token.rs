@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use isopod_control::membership::token::{
-    self as tokens, AuthorityHash, Credential, Described, JoinToken, NAME_PREFIX, NAMESPACE, Role,
-    SECRET_TYPE,
+    self as tokens, AuthorityHash, Credential, JoinToken, NAME_PREFIX, NAMESPACE, Role, SECRET_TYPE,
+    TokenInfo,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
@@ -133,13 +133,13 @@ fn print_created(created: &NewToken, role: Role, output: Format) -> anyhow::Resu
 async fn list(client: &Client, output: Format) -> anyhow::Result<()> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), NAMESPACE);
     let listed = secrets.list(&ListParams::default().fields(&format!("type={SECRET_TYPE}"))).await?;
-    let found: Vec<Described> = listed.items.iter().filter_map(tokens::describe).collect();
+    let found: Vec<TokenInfo> = listed.items.iter().filter_map(tokens::describe).collect();
     let roles =
-        |token: &Described| token.roles.iter().map(|role| role.as_str()).collect::<Vec<_>>().join(",");
+        |token: &TokenInfo| token.roles.iter().map(|role| role.as_str()).collect::<Vec<_>>().join(",");
     let mut out = Stdout;
     match output {
         Format::Json => {
-            let token = |token: &Described| json!({ "id": token.id, "roles": roles(token), "expires": token.expires.map(|at| at.to_string()) });
+            let token = |token: &TokenInfo| json!({ "id": token.id, "roles": roles(token), "expires": token.expires.map(|at| at.to_string()) });
             writeln!(out, "{}", json!({ "tokens": found.iter().map(token).collect::<Vec<_>>() }))?;
         }
         Format::Text if found.is_empty() => {
@@ -155,7 +155,7 @@ async fn list(client: &Client, output: Format) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn expiry(token: &Described, now: Timestamp) -> String {
+fn expiry(token: &TokenInfo, now: Timestamp) -> String {
     match token.expires {
         Some(at) if at <= now => format!("{at} (expired)"),
         Some(at) => at.to_string(),

@@ -5,11 +5,9 @@ use std::ffi::OsStr;
 
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
-use isopod_http_proxy::Proxies;
+use isopod_tls::pem;
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
 /// Merges the files of a `$KUBECONFIG` list. The first file that sets a value wins, and missing files are skipped.
 pub(super) fn read_list(list: &OsStr) -> anyhow::Result<Kubeconfig> {
@@ -26,11 +24,7 @@ pub(super) fn read_list(list: &OsStr) -> anyhow::Result<Kubeconfig> {
 }
 
 /// The configuration of a context, or of the current one.
-pub(super) async fn config(
-    kubeconfig: Kubeconfig,
-    context: Option<&str>,
-    proxies: &Proxies,
-) -> anyhow::Result<Config> {
+pub(super) async fn config(kubeconfig: Kubeconfig, context: Option<&str>) -> anyhow::Result<Config> {
     let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
     let loaded = Config::from_custom_kubeconfig(kubeconfig.clone(), &options).await;
     let name = context.or(kubeconfig.current_context.as_deref());
@@ -53,6 +47,7 @@ pub(super) async fn config(
         loaded => loaded?,
     };
     let server = &config.cluster_url;
+    let proxies = isopod_http::proxies();
     let of_environment = proxies.select(
         server.scheme_str().unwrap_or("https"),
         server.host().unwrap_or_default(),
@@ -81,7 +76,7 @@ fn of_cluster(cluster: &kube::config::Cluster) -> anyhow::Result<Config> {
         (None, file) => file.as_ref().map(std::fs::read).transpose()?,
     };
     let certificates =
-        |pem: Vec<u8>| CertificateDer::pem_slice_iter(&pem).flatten().map(|der| der.to_vec()).collect();
+        |text: Vec<u8>| pem::readable_certificates(text).iter().map(|der| der.to_vec()).collect();
     config.root_cert = authority.map(certificates);
     config.accept_invalid_certs = cluster.insecure_skip_tls_verify.unwrap_or(false);
     config.tls_server_name.clone_from(&cluster.tls_server_name);

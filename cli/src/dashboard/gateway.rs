@@ -12,7 +12,6 @@ use anyhow::Context as _;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -77,11 +76,8 @@ impl Gateway {
             if connections.len() >= CONNECTIONS_MAX {
                 connections.join_next().await;
             }
-            match self.listener.accept().await {
-                Ok((stream, _)) => drop(connections.spawn(serve(stream, Arc::clone(&self.shared)))),
-                // Out of file descriptors, or the client has already disconnected.
-                Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-            }
+            let (stream, _) = isopod_http::accept(&self.listener).await;
+            connections.spawn(serve(stream, Arc::clone(&self.shared)));
         }
     }
 }
@@ -172,7 +168,7 @@ impl Shared {
         let (head, body) = request.into_parts();
         // Requests for the page's files need no session, so they may not make this process buffer anything.
         let limit = if head.method == Method::GET { 0 } else { BODY_BYTES_MAX };
-        let Ok(body) = read_body(body, limit).await else {
+        let Ok(body) = isopod_http::read(isopod_http::boxed(body), limit).await else {
             return Ok(failure(StatusCode::PAYLOAD_TOO_LARGE, "the request body is incomplete or too large"));
         };
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
@@ -185,10 +181,6 @@ impl Shared {
         }
         self.upstream.send(request).await
     }
-}
-
-fn read_body(body: Incoming, limit: usize) -> futures::future::BoxFuture<'static, Result<bytes::Bytes, ()>> {
-    Box::pin(async move { Limited::new(body, limit).collect().await.map(|all| all.to_bytes()).map_err(drop) })
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {

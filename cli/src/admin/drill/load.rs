@@ -4,10 +4,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use http_body_util::{BodyExt as _, Empty};
-use hyper_util::client::legacy::Client as HttpClient;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use http_body_util::BodyExt as _;
+use isopod_http::{Body, Pool};
+use isopod_retry::chain;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::PostParams;
@@ -125,16 +124,12 @@ async fn send_requests(
     stop: CancellationToken,
 ) {
     // A separate HTTP client, so that each task has its own connection, as different users would.
-    let client = HttpClient::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
+    let client = Pool::tcp(None);
     let mut turn = tokio::time::interval(REQUEST_EVERY);
     turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while stop.run_until_cancelled(turn.tick()).await.is_some() {
         let (sent, address) = (Instant::now(), addresses[current % addresses.len()]);
-        let answered = tokio::time::timeout(REQUEST_TIMEOUT, send(&client, address, &target)).await;
-        let failure = match answered {
-            Ok(answered) => answered.err(),
-            Err(_) => Some(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())),
-        };
+        let failure = send(&client, address, &target).await.err();
         current += usize::from(failure.is_some());
         results.lists().requests.push(Request { sent, ended: Instant::now(), failure });
     }
@@ -142,29 +137,21 @@ async fn send_requests(
 
 /// Sends one request on a new connection, and returns why it failed.
 pub(super) async fn probe(address: SocketAddr, target: &Target) -> Result<(), String> {
-    let client = HttpClient::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
-    let sent = tokio::time::timeout(REQUEST_TIMEOUT, send(&client, address, target)).await;
-    sent.unwrap_or_else(|_| Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())))
+    send(&Pool::tcp(None), address, target).await
 }
 
-async fn send(
-    client: &HttpClient<HttpConnector, Empty<bytes::Bytes>>,
-    address: SocketAddr,
-    target: &Target,
-) -> Result<(), String> {
-    let request = http::Request::get(format!("http://{address}{}", target.path))
-        .header("host", target.host.as_str())
-        .body(Empty::new());
+async fn send(client: &Pool, address: SocketAddr, target: &Target) -> Result<(), String> {
+    let request = http::Request::get(format!("http://{address}{}", target.path));
+    let request = request.header("host", target.host.as_str()).body(Body::default());
     let request = request.map_err(|error| error.to_string())?;
-    let response = client.request(request).await.map_err(|error| chain(&error))?;
-    let status = response.status();
-    response.into_body().collect().await.map_err(|error| chain(&error))?;
-    if status.is_success() { Ok(()) } else { Err(format!("status {status}")) }
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    let exchange = async {
+        let response = client.send(request).await.map_err(|error| chain(&error))?;
+        let status = response.status();
+        response.into_body().collect().await.map_err(|error| chain(&error))?;
+        if status.is_success() { Ok(()) } else { Err(format!("status {status}")) }
+    };
+    let sent = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
+    sent.unwrap_or_else(|_| Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())))
 }
 
 /// Creates objects sequentially through one member, and switches to another when a call fails or the membership

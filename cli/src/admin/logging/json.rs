@@ -86,7 +86,6 @@ impl Visit for Fields {
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        let causes = std::iter::successors(Some(value), |&error| error.source()).map(ToString::to_string);
-        self.set(field, causes.collect::<Vec<_>>().join(": "));
+        self.set(field, isopod_retry::chain(value));
     }
 }

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use isopod_control::membership::protocol::NodeAnswer;
+use isopod_control::membership::protocol::NodeResponse;
 use isopod_control::security::ca::write_private;
-use isopod_node::known::Known;
+use isopod_node_client::persist::PersistedState;
 use serde::{Deserialize, Serialize};
 
 /// Holds private keys, so only its owner may read it.
@@ -23,7 +23,7 @@ pub(super) struct Identity {
     pub(super) name: String,
     pub(super) address: IpAddr,
     #[serde(flatten)]
-    pub(super) grant: NodeAnswer,
+    pub(super) grant: NodeResponse,
 }
 
 #[derive(Deserialize)]
@@ -32,14 +32,14 @@ struct Versioned {
 }
 
 impl Identity {
-    pub(super) fn new(name: String, address: IpAddr, grant: NodeAnswer) -> Identity {
+    pub(super) fn new(name: String, address: IpAddr, grant: NodeResponse) -> Identity {
         Identity { version: VERSION, name, address, grant }
     }
 }
 
 /// Creates the directory if it is missing, and locks it against other processes until the returned file is closed.
 pub(super) fn lock(data_dir: &Path) -> anyhow::Result<File> {
-    let directory = isopod_control::create_directory(data_dir).and_then(|()| File::open(data_dir));
+    let directory = isopod_fs::create_private_directory(data_dir).and_then(|()| File::open(data_dir));
     let directory =
         directory.with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     match directory.try_lock() {
@@ -58,16 +58,16 @@ pub(super) fn write(data_dir: &Path, joined: &Identity) -> anyhow::Result<()> {
 }
 
 /// Rewrites the file with renewed certificates and the current members.
-pub(super) fn update(data_dir: &Path, mut joined: Identity, known: &Known) -> anyhow::Result<()> {
-    let servers = known.servers.iter().map(|server| server.trim_start_matches("https://").to_owned());
+pub(super) fn update(data_dir: &Path, mut joined: Identity, state: &PersistedState) -> anyhow::Result<()> {
+    let servers = state.servers.iter().map(|server| server.trim_start_matches("https://").to_owned());
     let grant = &mut joined.grant;
-    if !known.servers.is_empty() {
+    if !state.servers.is_empty() {
         grant.servers = servers.collect();
     }
-    grant.client_certificate_pem.clone_from(&known.client.certificate_pem);
-    grant.client_key_pem.clone_from(&known.client.key_pem);
-    grant.server_certificate_pem.clone_from(&known.server.certificate_pem);
-    grant.server_key_pem.clone_from(&known.server.key_pem);
+    grant.client_certificate_pem.clone_from(&state.client.certificate_pem);
+    grant.client_key_pem.clone_from(&state.client.key_pem);
+    grant.server_certificate_pem.clone_from(&state.server.certificate_pem);
+    grant.server_key_pem.clone_from(&state.server.key_pem);
     write(data_dir, &joined)
 }
 

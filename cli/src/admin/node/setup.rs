@@ -8,18 +8,18 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
+use isopod_agent::pressure::Thresholds;
 use isopod_control::encryption::{DEFAULT_KEY_FILE, Keyring};
 use isopod_control::membership::join::{self, Intent};
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::protocol::{self, NodeRequest};
 use isopod_control::membership::ranges::{AddressPlan, Owner};
 use isopod_control::membership::token::JoinToken;
-use isopod_node::docker::Choice;
-use isopod_node::known::Known;
-use isopod_node::pressure::Thresholds;
-use isopod_node::proxy::Sharing;
+use isopod_docker::Choice;
 use isopod_node::run::{CacheKeys, Config, LocalIssuer, Node, Options};
-use isopod_node::runtime::Runtime;
+use isopod_node_client::persist::PersistedState;
+use isopod_node_net::listener::Sharing;
+use isopod_wasm::Runtime;
 use jiff::Timestamp;
 
 use super::address;
@@ -326,7 +326,7 @@ fn issuer(member: &LocalNodes, name: String) -> LocalIssuer {
     let (authority, life) = (member.0.authority.clone(), member.0.node_certificate_life);
     LocalIssuer(Arc::new(move || {
         let (client, server) = authority.issue_node_by_name(&name, life)?;
-        Ok([client, server].map(|it| isopod_node::client::Identity {
+        Ok([client, server].map(|it| isopod_node_client::Identity {
             certificate_pem: it.certificate_pem,
             key_pem: it.key_pem,
         }))
@@ -344,9 +344,9 @@ fn config(
     joined: Identity,
     preferred: &[String],
 ) -> Config {
-    let (directory, known_before) = (data_dir.clone(), joined.clone());
-    let keep = move |known: &Known| {
-        identity::update(&directory, known_before.clone(), known)
+    let (directory, stored) = (data_dir.clone(), joined.clone());
+    let persist = move |state: &PersistedState| {
+        identity::update(&directory, stored.clone(), state)
             .map_err(|error| std::io::Error::other(format!("{error:#}")))
     };
     let Identity { name, address, grant, .. } = joined;
@@ -372,8 +372,8 @@ fn config(
         docker: Choice::of(flags.docker.as_deref()),
         egress: flags.network.egress(),
         eviction: flags.eviction.config(Thresholds::of_kubelet),
-        leave: flags.kubelet.leave(),
-        keep: Some(Arc::new(keep)),
+        leave: flags.kubelet.shutdown_mode(),
+        keep: Some(Arc::new(persist)),
     }
 }
 

@@ -10,7 +10,7 @@ use ipnet::Ipv4Net;
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::ranges;
 use isopod_node::run::{Error, SetupError};
-use isopod_spec::backoff;
+use isopod_retry::Backoff;
 use isopod_spec::status::Status;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -76,7 +76,8 @@ pub(super) async fn run(
     running: &Running,
     stopping: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let (name, drains, mut banner, mut failures) = (setup.name.clone(), setup.drains(), Some(banner), 0);
+    let (name, drains, mut banner) = (setup.name.clone(), setup.drains(), Some(banner));
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut members = running.member.subscribe();
     loop {
         let start = async {
@@ -118,11 +119,9 @@ pub(super) async fn run(
             error = causes,
             "the node is not running; the member continues, and retries"
         );
-        (enrol, failures) = (is_about_registration(&error), failures + 1);
+        enrol = is_about_registration(&error);
         banner.take().map(Banner::print).transpose().context("cannot write to standard output")?;
-        stopping
-            .run_until_cancelled(tokio::time::sleep(backoff::exponential(RETRY_MIN, RETRY_MAX, failures)))
-            .await;
+        stopping.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await;
     }
 }
 

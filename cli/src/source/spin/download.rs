@@ -37,13 +37,7 @@ pub(super) async fn fetch(url: &str, digest: &str) -> anyhow::Result<Vec<u8>> {
 }
 
 async fn get(url: &str) -> anyhow::Result<Vec<u8>> {
-    // An error means that a provider is installed already.
-    drop(rustls::crypto::ring::default_provider().install_default());
-    let proxies = crate::client::proxies();
-    let proxy = move |url: &reqwest::Url| {
-        proxies.select(url.scheme(), url.host_str()?, url.port()).map(str::to_owned)
-    };
-    let client = reqwest::Client::builder().proxy(reqwest::Proxy::custom(proxy)).timeout(TIMEOUT).build()?;
+    let client = isopod_http::external(isopod_tls::Trust::system().config()).timeout(TIMEOUT).build()?;
     let (mut response, mut bytes) = (client.get(url).send().await?.error_for_status()?, Vec::new());
     while let Some(chunk) = response.chunk().await? {
         bytes.extend_from_slice(&chunk);
