@@ -12,8 +12,7 @@ use http::header::CONTENT_TYPE;
 use isopod_spec::apply::LAST_APPLIED;
 use isopod_spec::{patch, registry};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::runtime::wait::{await_condition, conditions};
-use kube::{Api, Client};
+use kube::Client;
 use serde_json::{Value, json};
 
 use crate::client::{self, Connection};
@@ -220,12 +219,16 @@ fn agree_on(named: &Value, one: &Value, other: &Value) -> bool {
 
 /// Waits until a CustomResourceDefinition's kind is served, so that its objects can be created.
 async fn established(client: &Client, name: &str) -> anyhow::Result<()> {
-    let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
-    let served = await_condition(definitions, name, conditions::is_crd_established());
+    let is_established = |definition: &Value| {
+        let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
+        conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
+    };
+    let definitions = Kind::of::<CustomResourceDefinition>().collection(None);
+    let served = client::wait(client, &definitions, name, is_established);
     let Ok(served) = tokio::time::timeout(ESTABLISHED_TIMEOUT, served).await else {
         bail!("the definition was stored but is not established; see `isopod get crd/{name} -o yaml`");
     };
-    served.map(drop).context("the definition was stored, but cannot be watched")
+    served.context("the definition was stored, but cannot be watched")
 }
 
 #[cfg(test)]

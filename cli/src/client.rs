@@ -4,18 +4,23 @@ mod kubeconfig;
 
 use std::path::PathBuf;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
+use futures::{AsyncBufReadExt as _, TryStreamExt as _};
 use http::header::WARNING;
 use http::{Request, StatusCode, request};
 use http_body_util::BodyExt as _;
+use isopod_spec::decode::from_json;
+use isopod_spec::resource::Resource;
 use kube::client::ClientBuilder;
 use kube::config::{Kubeconfig, KubeconfigError};
 use kube::core::Status;
 use kube::{Client, Config};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tower::BoxError;
 use tower::util::MapErrLayer;
 
+use crate::kinds::{Kind, escape};
 use crate::{output, paths};
 
 /// Flags that select the cluster.
@@ -109,6 +114,39 @@ pub(crate) async fn list(client: &Client, path: &str) -> anyhow::Result<Vec<Valu
         Some(Value::Array(items)) => Ok(items),
         _ => Ok(Vec::new()),
     }
+}
+
+/// The objects that match a label selector. kube's `Api::list` would add another decoder for the type to the binary.
+pub(crate) async fn select<T: Resource + DeserializeOwned>(
+    client: &Client,
+    namespace: Option<&str>,
+    selector: &str,
+) -> anyhow::Result<Vec<T>> {
+    let path = format!("{}?labelSelector={}", Kind::of::<T>().collection(namespace), escape(selector));
+    let items = list(client, &path).await?;
+    items
+        .iter()
+        .map(|item| from_json(item.to_string().as_bytes()).context("cannot decode an object"))
+        .collect()
+}
+
+/// Waits until the object `name` of the collection at an API path meets a condition.
+pub(crate) async fn wait(
+    client: &Client,
+    collection: &str,
+    name: &str,
+    is_met: fn(&Value) -> bool,
+) -> anyhow::Result<()> {
+    // A watch without a resourceVersion begins with the current state.
+    let path = format!("{collection}?watch=true&fieldSelector=metadata.name%3D{}", escape(name));
+    let mut lines = Box::pin(client.request_stream(Request::get(path).body(Vec::new())?).await?).lines();
+    while let Some(line) = lines.try_next().await? {
+        let event: Value = serde_json::from_str(&line).context("a watch event is not JSON")?;
+        if event["type"] != "DELETED" && is_met(&event["object"]) {
+            return Ok(());
+        }
+    }
+    bail!("the server ended the watch")
 }
 
 /// Sends a request with a JSON body and returns the response. Its warnings, which kube ignores, go to

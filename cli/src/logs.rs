@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use futures::stream::FuturesUnordered;
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{ListParams, LogParams};
+use kube::api::LogParams;
 use kube::{Api, Client};
 
 use crate::client::{self, Connection};
@@ -77,7 +77,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             return follow::workload(&client, &namespace, &kind.object(&namespace, &name), params).await;
         }
     }
-    let names = pods_of(&args, &client, &pods, &namespace).await?;
+    let names = pods_of(&args, &client, &namespace).await?;
     if names.len() > PODS_MAX {
         bail!("{} pods match; at most {PODS_MAX} can be read at once, so narrow the selector", names.len());
     }
@@ -111,12 +111,7 @@ async fn copy(pods: &Api<Pod>, name: &str, params: &LogParams, prefix: String) -
 }
 
 /// The pods to read: those of the selector, those of a workload, or the named one.
-async fn pods_of(
-    args: &Args,
-    client: &Client,
-    pods: &Api<Pod>,
-    namespace: &str,
-) -> anyhow::Result<Vec<String>> {
+async fn pods_of(args: &Args, client: &Client, namespace: &str) -> anyhow::Result<Vec<String>> {
     let selector = match (&args.selector, args.object.as_deref()) {
         (Some(selector), _) => selector.clone(),
         (None, Some(object)) if object.contains('/') => {
@@ -129,8 +124,8 @@ async fn pods_of(
         }
         (None, name) => return Ok(name.map(Into::into).into_iter().collect()),
     };
-    let found = pods.list(&ListParams::default().labels(&selector)).await?;
-    let names: Vec<String> = found.items.into_iter().filter_map(|pod| pod.metadata.name).collect();
+    let found: Vec<Pod> = client::select(client, Some(namespace), &selector).await?;
+    let names: Vec<String> = found.into_iter().filter_map(|pod| pod.metadata.name).collect();
     if names.is_empty() {
         bail!("no pod in namespace {namespace} matches {selector}");
     }

@@ -7,14 +7,16 @@ use anyhow::{Context as _, bail};
 use http_body_util::BodyExt as _;
 use isopod_http::{Body, Pool};
 use k8s_openapi::api::apps::v1::Deployment;
-use kube::{Api, Client};
+use kube::Client;
+use serde_json::Value;
 
 use super::banner::Banner;
 use super::dev;
 use super::local_cluster::LocalCluster;
 use super::progress::step;
 use crate::artifact::Artifact;
-use crate::client::Connection;
+use crate::client::{self, Connection};
+use crate::kinds::Kind;
 use crate::registry::{self, Reference};
 use crate::{apply, output, signals, why};
 
@@ -113,17 +115,15 @@ fn pod_of(body: &str) -> String {
 
 /// Waits until all pods of the sample are ready.
 pub(crate) async fn ready(client: &Client) -> anyhow::Result<()> {
-    let deployments: Api<Deployment> = Api::namespaced(client.clone(), NAMESPACE);
-    let is_ready = |deployment: Option<&Deployment>| {
-        let wanted = deployment.and_then(|d| d.spec.as_ref()?.replicas);
-        let status = deployment.and_then(|d| d.status.as_ref());
-        let observed =
-            status.and_then(|s| s.observed_generation) >= deployment.and_then(|d| d.metadata.generation);
-        observed && wanted.is_some() && status.and_then(|s| s.ready_replicas) == wanted
+    let is_ready = |deployment: &Value| {
+        let count = |field: &str| deployment["status"][field].as_u64().unwrap_or(0);
+        deployment["metadata"]["generation"] == count("observedGeneration")
+            && deployment["spec"]["replicas"] == count("readyReplicas")
     };
-    let condition = kube::runtime::wait::await_condition(deployments, NAME, is_ready);
+    let deployments = Kind::of::<Deployment>().collection(Some(NAMESPACE));
+    let condition = client::wait(client, &deployments, NAME, is_ready);
     match tokio::time::timeout(READY_TIMEOUT, condition).await {
-        Ok(outcome) => outcome.map(drop).context("cannot watch the Deployment"),
+        Ok(outcome) => outcome.context("cannot watch the Deployment"),
         Err(_) => {
             // The cluster stops on this error, so the user cannot run `isopod why` afterwards.
             let why = why::sentences(client, NAMESPACE, &format!("deployment/{NAME}")).await?;

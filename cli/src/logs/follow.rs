@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{ListParams, LogParams};
+use kube::api::LogParams;
 use kube::{Api, Client, ResourceExt as _};
 
 use super::{PODS_MAX, copy};
@@ -50,7 +50,7 @@ pub(crate) async fn workload(
     mut params: LogParams,
 ) -> anyhow::Result<()> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
-    let mut snapshot = observe(client, &pods, owner, params.container.as_deref()).await?;
+    let mut snapshot = observe(client, namespace, owner, params.container.as_deref()).await?;
     let (mut streams, mut readers) = (HashMap::<Run, Stream>::new(), FuturesUnordered::new());
     let mut last_warning = String::new();
     let mut warn = |warning: String| {
@@ -78,7 +78,7 @@ pub(crate) async fn workload(
         }
         (params.tail_lines, params.since_seconds) = (None, None);
         let mut next =
-            std::pin::pin!(next_snapshot(client, &pods, owner, params.container.clone(), &mut warn));
+            std::pin::pin!(next_snapshot(client, namespace, owner, params.container.clone(), &mut warn));
         // Cancel-safe: `next` is pinned outside, and the readers keep their state.
         let found = loop {
             tokio::select! {
@@ -118,14 +118,14 @@ fn is_fatal(error: &anyhow::Error) -> bool {
 /// Waits for the next poll and retries through API outages. `None` means that the owner was deleted.
 async fn next_snapshot(
     client: &Client,
-    pods: &Api<Pod>,
+    namespace: &str,
     owner: &str,
     container: Option<String>,
     warn: &mut impl FnMut(String),
 ) -> Option<Snapshot> {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        match observe(client, pods, owner, container.as_deref()).await {
+        match observe(client, namespace, owner, container.as_deref()).await {
             Ok(snapshot) => return Some(snapshot),
             Err(error) if client::is_not_found(&error) => return None,
             Err(error) => warn(format!("cannot list the pods, retrying: {}", error.root_cause())),
@@ -135,13 +135,13 @@ async fn next_snapshot(
 
 async fn observe(
     client: &Client,
-    pods: &Api<Pod>,
+    namespace: &str,
     owner: &str,
     container: Option<&str>,
 ) -> anyhow::Result<Snapshot> {
     let owner = client::get(client, owner).await?;
     let selector = target::pod_selector(&owner).context("the object selects no pods")?;
-    let pods = pods.list(&ListParams::default().labels(&selector)).await?.items;
+    let pods: Vec<Pod> = client::select(client, Some(namespace), &selector).await?;
     let (mut runs, mut has_container) = (HashMap::new(), container.is_none() || pods.is_empty());
     for pod in &pods {
         let declared = pod

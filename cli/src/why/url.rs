@@ -8,6 +8,7 @@ use isopod_routes::{
     CLASS, CONTROLLER, Compiled, Document, Id, Kind, Miss, Query, Router, certificate, host,
 };
 use isopod_spec::core::service::expects_tls;
+use isopod_spec::decode::from_json;
 use isopod_spec::networking::ingress_class::DEFAULT_CLASS;
 use kube::Client;
 use serde::Deserialize as _;
@@ -150,7 +151,7 @@ async fn tls(client: &Client, secrets: &[Id], host: &str) -> String {
         let Ok(found) = client::find(client, &path(id)).await else {
             return format!("TLS uses {id}, which you may not read.");
         };
-        let secret = found.and_then(|secret| serde_json::from_value(secret).ok());
+        let secret = found.and_then(|secret| from_json(secret.to_string().as_bytes()).ok());
         verdict = match secret.as_ref().map(certificate::load) {
             None => format!("It stops at the TLS handshake: {id} does not exist."),
             Some(Err(why)) => format!(

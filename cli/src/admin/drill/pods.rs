@@ -8,8 +8,7 @@ use http::Request;
 use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::ListParams;
-use kube::{Api, Client};
+use kube::Client;
 use serde_json::{Value, json};
 
 use super::application::{Application, DEFAULT_NAMESPACE};
@@ -86,9 +85,8 @@ pub(super) async fn asleep(client: &Client, application: &Application) -> anyhow
 
 /// Waits until `wanted` nodes are ready and untainted.
 pub(super) async fn nodes_ready(client: &Client, wanted: usize) -> anyhow::Result<()> {
-    let api: Api<Node> = Api::all(client.clone());
     until("the nodes were not all ready", async || {
-        let nodes = api.list(&ListParams::default()).await?;
+        let nodes = client::select::<Node>(client, None, "").await?;
         let is_free = |node: &&Node| node.spec.as_ref().and_then(|spec| spec.taints.as_ref()).is_none();
         let is_ready = |node: &Node| {
             let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -114,15 +112,14 @@ pub(super) async fn restart(client: &Client, application: &Application) -> anyho
 /// The workload's replica count, and the node of each of its pods that is ready and not terminating.
 async fn ready(client: &Client, workload: &Manifest) -> anyhow::Result<(u64, Vec<String>)> {
     let object: Value = client::get(client, &path(workload)).await?;
-    let api: Api<Pod> = Api::namespaced(client.clone(), workload.namespace(DEFAULT_NAMESPACE));
-    let pods =
-        api.list(&ListParams::default().labels(&target::pod_selector(&object).unwrap_or_default())).await?;
+    let selector = target::pod_selector(&object).unwrap_or_default();
+    let pods: Vec<Pod> =
+        client::select(client, Some(workload.namespace(DEFAULT_NAMESPACE)), &selector).await?;
     let is_ready = |pod: &Pod| {
         let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         conditions.into_iter().any(|one| one.type_ == "Ready" && one.status == "True")
     };
-    let ready =
-        pods.items.into_iter().filter(|pod| is_ready(pod) && pod.metadata.deletion_timestamp.is_none());
+    let ready = pods.into_iter().filter(|pod| is_ready(pod) && pod.metadata.deletion_timestamp.is_none());
     Ok((
         object["spec"]["replicas"].as_u64().unwrap_or(1),
         ready.filter_map(|pod| pod.spec?.node_name).collect(),
