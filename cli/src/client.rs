@@ -1,6 +1,7 @@
 //! Connects to the cluster from a kubeconfig, and sends requests for objects of any kind.
 
 mod kubeconfig;
+mod not_running;
 
 use std::path::PathBuf;
 
@@ -12,7 +13,6 @@ use http_body_util::BodyExt as _;
 use isopod_spec::decode::from_json;
 use isopod_spec::resource::Resource;
 use kube::client::ClientBuilder;
-use kube::config::{Kubeconfig, KubeconfigError};
 use kube::core::Status;
 use kube::{Client, Config};
 use serde::de::DeserializeOwned;
@@ -20,8 +20,9 @@ use serde_json::Value;
 use tower::BoxError;
 use tower::util::MapErrLayer;
 
+pub(crate) use self::not_running::NotRunning;
 use crate::kinds::{Kind, escape};
-use crate::{output, paths};
+use crate::output;
 
 /// Flags that select the cluster.
 #[derive(clap::Args, Clone, Default)]
@@ -33,66 +34,49 @@ pub(crate) struct Connection {
     /// Kubeconfig context to use
     #[arg(long, value_name = "NAME", global = true)]
     pub(crate) context: Option<String>,
+    /// Whether this process has started the cluster, so that the user cannot.
+    #[arg(skip)]
+    is_own: bool,
 }
 
 impl Connection {
-    /// Connects to the cluster of this kubeconfig.
+    /// Connects to a cluster that this process has started.
     #[cfg(all(feature = "server", target_os = "linux"))]
     pub(crate) fn at(kubeconfig: &std::path::Path) -> Connection {
-        Connection { kubeconfig: Some(kubeconfig.to_owned()), context: None }
+        Connection { kubeconfig: Some(kubeconfig.to_owned()), context: None, is_own: true }
     }
 
     /// A client whose default namespace is the context's.
     pub(crate) async fn client(&self) -> anyhow::Result<Client> {
-        connect(self.config().await?)
+        self.connect(self.config().await?)
     }
 
     /// The cluster's address and CA, and the user's credentials.
     pub(crate) async fn config(&self) -> anyhow::Result<Config> {
-        let (read, origin) = self.read()?;
-        let config = Box::pin(kubeconfig::config(read, self.context.as_deref())).await;
-        config.with_context(|| format!("cannot use the kubeconfig {origin}"))
+        let files = kubeconfig::find(self.kubeconfig.as_deref())?;
+        let config = Box::pin(kubeconfig::config(kubeconfig::read(&files)?, self.context.as_deref())).await;
+        let names: Vec<_> = files.iter().map(|file| file.to_string_lossy()).collect();
+        config.with_context(|| format!("cannot use the kubeconfig {}", names.join(":")))
     }
 
-    fn read(&self) -> anyhow::Result<(Kubeconfig, String)> {
-        if let Some(file) = &self.kubeconfig {
-            let read = Kubeconfig::read_from(file)
-                .with_context(|| format!("cannot read the kubeconfig {}", file.display()))?;
-            return Ok((read, file.display().to_string()));
-        }
-        if let Some(list) = std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
-            return Ok((kubeconfig::read_list(&list)?, "in $KUBECONFIG".into()));
-        }
-        let own = paths::data_dir().join(paths::KUBECONFIG_FILE);
-        if own.exists() {
-            let read =
-                Kubeconfig::read_from(&own).with_context(|| format!("cannot read {}", own.display()))?;
-            return Ok((read, own.display().to_string()));
-        }
-        let service = std::path::Path::new(paths::SERVICE_DATA_DIR).join(paths::KUBECONFIG_FILE);
-        let read =
-            Kubeconfig::read().map(|read| (read, "~/.kube/config".into())).or_else(|error| match &error {
-                KubeconfigError::ReadConfig(cause, _) if cause.kind() == std::io::ErrorKind::NotFound => {
-                    Kubeconfig::read_from(&service)
-                        .map(|read| (read, service.display().to_string()))
-                        .or(Err(error))
-                }
-                _ => Err(error),
-            });
-        read.context("no cluster found: start one with `isopod dev`, or pass --kubeconfig")
+    /// A client whose connection errors name the server and the proxy, or say how to start a local cluster.
+    pub(crate) fn connect(&self, config: Config) -> anyhow::Result<Client> {
+        let proxy = config.proxy_url.as_ref().and_then(|url| url.authority()?.as_str().rsplit('@').next());
+        let not_running = NotRunning::of(&kubeconfig::find(self.kubeconfig.as_deref())?, &config.cluster_url);
+        let not_running = not_running.filter(|_| proxy.is_none() && !self.is_own);
+        let proxy = proxy.map(|proxy| format!(" through the proxy {proxy}")).unwrap_or_default();
+        let failed =
+            format!("the request to {}{proxy} failed", config.cluster_url.to_string().trim_end_matches('/'));
+        let explain = move |error: BoxError| -> BoxError {
+            let error = anyhow::Error::from_boxed(error);
+            match not_running {
+                Some(not_running) if not_running::is_refused(&error) => Box::new(not_running),
+                _ => error.context(failed).into(),
+            }
+        };
+        let builder = ClientBuilder::try_from(config).context("cannot create an API client")?;
+        Ok(builder.with_layer(&MapErrLayer::new(explain)).build())
     }
-}
-
-/// A client whose connection errors name the server and the proxy.
-pub(crate) fn connect(config: Config) -> anyhow::Result<Client> {
-    let proxy = config.proxy_url.as_ref().and_then(|url| url.authority()?.as_str().rsplit('@').next());
-    let proxy = proxy.map(|proxy| format!(" through the proxy {proxy}")).unwrap_or_default();
-    let failed =
-        format!("the request to {}{proxy} failed", config.cluster_url.to_string().trim_end_matches('/'));
-    let explain =
-        move |error: BoxError| -> BoxError { anyhow::Error::from_boxed(error).context(failed).into() };
-    let builder = ClientBuilder::try_from(config).context("cannot create an API client")?;
-    Ok(builder.with_layer(&MapErrLayer::new(explain)).build())
 }
 
 /// The object at an API path.

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use crate::client::NotRunning;
 use crate::output;
 
 /// Suggests a remedy for one cause in an error's chain.
@@ -24,8 +25,16 @@ pub(crate) fn print(error: &anyhow::Error) {
     }
 }
 
+/// The cause, if it is a local cluster that is not running.
+pub(crate) fn not_running(error: &anyhow::Error) -> Option<&NotRunning> {
+    error.chain().find_map(|cause| cause.downcast_ref())
+}
+
 /// The messages of the chain, without duplicates. For an API error only the message is used, not the whole Status.
 pub(crate) fn causes(error: &anyhow::Error) -> Vec<String> {
+    if let Some(not_running) = not_running(error) {
+        return vec![not_running.to_string()];
+    }
     let mut messages: Vec<String> = Vec::new();
     for cause in error.chain() {
         match cause.downcast_ref::<kube::Error>() {

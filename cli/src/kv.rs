@@ -104,7 +104,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let mut config = args.connection.config().await?;
     // The client library would retry a 503 for minutes, even for a write that may have been applied.
     config.default_retry = false;
-    let client = &crate::client::connect(config)?;
+    let client = &args.connection.connect(config)?;
     match args.verb {
         Verb::List { store: None, scope } => list_stores(client, namespace(client, &scope)?).await,
         Verb::List { store: Some(store), scope } => Store::new(client, &scope, &store)?.list().await,

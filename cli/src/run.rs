@@ -178,6 +178,8 @@ impl Deployer<'_> {
                 workload.application = artifact.application();
             }
             Ok(None) => {}
+            // The next request reports it.
+            Err(error) if crate::error::not_running(&error).is_some() => {}
             Err(error) => match registry::outline(&self.client, &self.namespace, &image).await {
                 Some((digest, serves_http)) => {
                     workload.image = Reference { digest: Some(digest), ..image }.to_string();

@@ -118,6 +118,12 @@ pub(crate) fn object_name(text: &str) -> String {
     name.trim_end_matches('-').to_owned()
 }
 
+/// Reads `isopod.toml` or `spin.toml`. TOML keeps CRLF in multi-line strings, where it would break build commands.
+fn read_manifest(file: &Path) -> anyhow::Result<String> {
+    let text = isopod_fs::read_text(file).with_context(|| format!("cannot read {}", file.display()))?;
+    Ok(text.replace("\r\n", "\n"))
+}
+
 /// Reads a WebAssembly file, up to the size limit.
 pub(crate) fn read_wasm(file: &Path) -> anyhow::Result<Vec<u8>> {
     let mut wasm = Vec::new();

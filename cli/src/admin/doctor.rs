@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use http::{Method, Request};
 use isopod_control::membership::upgrade::{MemberReport, STATUS};
@@ -102,7 +104,7 @@ async fn cluster(connection: &Connection) -> anyhow::Result<Vec<Finding>> {
     let mut config = connection.config().await?;
     // A 503 response describes the problem; the client library would retry the request until it times out.
     config.default_retry = false;
-    let client = client::connect(config.clone())?;
+    let client = connection.connect(config.clone())?;
     // First, because an expired certificate explains why nothing else works.
     let mut findings = certificates(&config);
     let (reports, window) =
@@ -151,11 +153,7 @@ fn certificates(config: &kube::Config) -> Vec<Finding> {
         Some(certificate.validity().not_after.timestamp() - Timestamp::now().as_second())
     };
     let authority = config.root_cert.iter().flatten().filter_map(|der| seconds_left(der)).max();
-    let user = &config.auth_info;
-    let pem = match (&user.client_certificate_data, &user.client_certificate) {
-        (Some(data), _) => base64::Engine::decode(&base64::engine::general_purpose::STANDARD, data).ok(),
-        (None, file) => file.as_ref().and_then(|file| std::fs::read(file).ok()),
-    };
+    let pem = config.auth_info.client_certificate_data.as_ref().and_then(|data| STANDARD.decode(data).ok());
     let own = pem.and_then(|pem| seconds_left(&isopod_tls::pem::certificate(pem).ok()?));
     let authority = authority
         .map(|left| checks::certificate("the cluster's CA", left, 180, "rotate it: see `isopod ca --help`"));

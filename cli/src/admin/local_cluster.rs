@@ -277,7 +277,7 @@ fn node_configs(
 /// Rejects a change of the node count. Node names and pod ranges derive from it, so new nodes would reuse the addresses
 /// of existing pods and miss their volumes. Returns whether a count was recorded.
 fn check_node_count(data_dir: &Path, nodes: u8) -> anyhow::Result<bool> {
-    let noted = std::fs::read_to_string(data_dir.join(NODE_COUNT)).ok();
+    let noted = isopod_fs::read_text(data_dir.join(NODE_COUNT)).ok();
     match noted.and_then(|text| text.trim().parse::<u8>().ok()) {
         Some(kept) if kept != nodes => bail!(
             "the cluster in {} was created with --nodes {kept}: use that value, or a new --data-dir for --nodes {nodes}",

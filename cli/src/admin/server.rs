@@ -19,7 +19,6 @@ use isopod_control::membership::data_dir::DataDir;
 use isopod_control::membership::join::Intent;
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::ranges::{Owner, PodRange};
-use isopod_control::membership::token::JoinToken;
 use isopod_control::run::{Config, Limits, Member, Options, RunError, SetupError, StartMode, StartOutcome};
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +26,7 @@ use self::banner::Banner;
 use self::with_node::Running;
 pub(crate) use self::with_node::check_node_flags;
 use super::node::setup::Setup;
-use super::{ranges, service};
+use super::{ranges, service, token};
 use crate::duration;
 use crate::output::{self, Format};
 
@@ -111,8 +110,7 @@ impl Args {
     fn beginning(&self) -> anyhow::Result<StartMode> {
         match (&self.join, &self.token) {
             (Some(server), Some(token)) => {
-                let token: JoinToken = token.parse().context("invalid --token")?;
-                Ok(StartMode::Join { server: server.clone(), token })
+                Ok(StartMode::Join { server: server.clone(), token: token::parse(token)? })
             }
             _ if self.init => Ok(StartMode::Found),
             _ if self.force_new_cluster => Ok(StartMode::ForceNewCluster),

@@ -106,7 +106,7 @@ pub(crate) async fn create(connection: &Connection, role: Role, ttl: Duration) -
     let server = config.cluster_url.authority().map(ToString::to_string).unwrap_or_default();
     let expires = Timestamp::now().checked_add(ttl).context("the token's lifetime is too long")?;
     let credential = Credential::draw();
-    let client = crate::client::connect(config)?;
+    let client = connection.connect(config)?;
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     secrets
         .create(&PostParams::default(), &tokens::secret(&credential, role, expires))
@@ -173,6 +173,11 @@ async fn delete(client: &Client, id: &str) -> anyhow::Result<()> {
         Err(error) => return Err(error).context("cannot delete the token"),
     }
     Ok(())
+}
+
+/// Parses `--token`, which may have come from a file with a byte order mark.
+pub(crate) fn parse(text: &str) -> anyhow::Result<JoinToken> {
+    text.trim_start_matches('\u{feff}').parse().context("invalid --token")
 }
 
 /// Parses `--ttl`.

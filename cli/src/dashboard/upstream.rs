@@ -71,7 +71,7 @@ impl Upstream {
         if let Some(index) = (state.failures % (state.members.len() + 1)).checked_sub(1) {
             config.cluster_url = state.members[index].clone();
         }
-        let client = client::connect(config)?;
+        let client = self.connection.connect(config)?;
         state.client = Some(client.clone());
         Ok((client, state.failures))
     }

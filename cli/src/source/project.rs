@@ -9,7 +9,7 @@ use wasi_preview1_component_adapter_provider::{
 };
 use wit_component::{ComponentEncoder, StringEncoding};
 
-use super::{read_wasm, run_build_command};
+use super::{read_manifest, read_wasm, run_build_command};
 use crate::artifact::Artifact;
 
 pub(super) const MANIFEST: &str = "isopod.toml";
@@ -41,8 +41,7 @@ struct Build {
 
 impl Project {
     pub(super) fn read(manifest: &Path) -> anyhow::Result<Project> {
-        let text = std::fs::read_to_string(manifest)
-            .with_context(|| format!("cannot read {}", manifest.display()))?;
+        let text = read_manifest(manifest)?;
         let project: Project =
             toml::from_str(&text).with_context(|| format!("{} is invalid", manifest.display()))?;
         let directory = std::path::absolute(manifest)?.with_file_name("").canonicalize()?;

@@ -12,7 +12,7 @@ use isopod_spin::{Application, ComponentMetadata, MANIFEST_LAYER, Trigger, WASM_
 use serde_json::json;
 
 use self::manifest::{Component, Manifest, Source};
-use super::{read_wasm, run_build_command};
+use super::{read_manifest, read_wasm, run_build_command};
 use crate::artifact::{Artifact, Blob};
 use crate::output;
 
@@ -28,8 +28,7 @@ pub(crate) struct SpinProject {
 
 impl SpinProject {
     pub(super) fn read(path: &Path) -> anyhow::Result<SpinProject> {
-        let text =
-            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = read_manifest(path)?;
         let invalid = || format!("{} is invalid", path.display());
         let manifest = Manifest::parse(&text).with_context(invalid)?;
         let path = std::path::absolute(path)?;

@@ -78,17 +78,18 @@ pub(super) fn read(data_dir: &Path) -> anyhow::Result<Option<Identity>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
     };
+    let text = text.strip_prefix(isopod_fs::BOM).unwrap_or(&text);
     let damaged =
         || format!("{} is damaged: restore it from a backup, or remove it and join again", path.display());
     // Check the version first, because a later format may have different fields.
-    let Versioned { version } = serde_json::from_slice(&text).with_context(damaged)?;
+    let Versioned { version } = serde_json::from_slice(text).with_context(damaged)?;
     if version > VERSION {
         bail!(
             "{} has format {version}; this release reads formats up to {VERSION}: run a newer release",
             path.display()
         );
     }
-    serde_json::from_slice(&text).map(Some).with_context(damaged)
+    serde_json::from_slice(text).map(Some).with_context(damaged)
 }
 
 #[cfg(test)]

@@ -190,7 +190,7 @@ impl Setup {
                 joined
             }
             (None, Some(token)) if !servers.is_empty() => {
-                let token = token.parse().context("invalid --token")?;
+                let token = crate::admin::token::parse(token)?;
                 self.join(servers, &token).await.context("cannot join the cluster")?
             }
             (None, _) => bail!(
