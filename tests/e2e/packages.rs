@@ -1,5 +1,8 @@
-//! The tarball and the Debian package hold a binary that works outside the checkout.
+//! The tarball and the Debian package hold a binary that works outside the checkout, and its licence notices.
+//!
+//! `ISOPOD_BIN` selects the binary, such as that of `--profile dist`.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -7,6 +10,7 @@ use isopod_tests::command::{isopod, run};
 use isopod_tests::{Cluster, Ranges};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const NOTICES: &str = "usr/share/doc/isopod/THIRD-PARTY-NOTICES";
 
 const FILES: &[&str] = &[
     "usr/bin/isopod",
@@ -20,10 +24,51 @@ const FILES: &[&str] = &[
     "usr/share/zsh/vendor-completions/_isopod",
     "usr/share/fish/vendor_completions.d/isopod.fish",
     "usr/share/doc/isopod/docs/install.md",
+    NOTICES,
 ];
 
 fn shell(directory: &Path, script: &str) -> String {
     run(Command::new("bash").args(["-euc", script]).current_dir(directory), "").ok()
+}
+
+fn check_notices(notices: &str) {
+    let (index, texts) = notices.split_once("\nTexts\n=====\n").expect("a section of texts");
+    // An entry, followed by the texts that it cites.
+    let notice = |name: &str| {
+        let entry = index.split("\n\n").find(|entry| entry.starts_with(&format!("{name} ")))?;
+        let cited = entry.split("[text ").skip(1).map(|citation| {
+            let number = citation.split(']').next().expect("a number");
+            let (_, text) = texts.split_once(&format!("---- text {number} ----")).expect("a cited text");
+            text.split("---- text ").next().expect("a text")
+        });
+        Some(cited.fold(entry.to_owned(), |all, text| all + text))
+    };
+    for (name, expected) in [
+        ("wasmtime", "LLVM Exceptions"),
+        ("object_store", "The Apache Software Foundation"),
+        // C code that is compiled in.
+        ("libsqlite3-sys", "The author disclaims copyright"),
+        ("libmimalloc-sys", "Microsoft Corporation"),
+        ("ring", "BoringSSL"),
+        // Crates without a licence file.
+        ("kube", "Apache License"),
+        ("cel", "Permission is hereby granted"),
+        ("cel", "Clark McCauley"),
+        ("WASI preview 1 adapter", "LLVM Exceptions"),
+        ("Kubernetes:", "The Kubernetes Authors"),
+        ("preact", "Jason Miller"),
+        ("rustc", "The Rust Project Developers"),
+    ] {
+        assert!(notice(name).is_some_and(|notice| notice.contains(expected)), "{name} lacks {expected:?}");
+    }
+    for name in ["serde_derive", "cc", "proptest", "windows-sys", "isopod-spec"] {
+        assert!(notice(name).is_none(), "{name} is listed, but is our own or is not linked");
+    }
+    let mut seen = HashSet::new();
+    for text in texts.split("---- text ").skip(1) {
+        let (number, text) = text.split_once(" ----").expect("a numbered text");
+        assert!(seen.insert(text.trim()), "text {number} repeats an earlier one");
+    }
 }
 
 #[test]
@@ -42,6 +87,7 @@ fn the_packaged_binary_runs_the_demo() {
         assert!(tarball.lines().any(|line| line.ends_with(file)), "the tarball lacks {file}");
     }
     assert!(shell(directory, "dpkg-deb --field *.deb Depends").starts_with("libc6 (>= 2."));
+    check_notices(&std::fs::read_to_string(directory.join("deb").join(NOTICES)).expect("UTF-8 notices"));
 
     for role in ["server", "node"] {
         let flags = format!("--config deb/etc/isopod/{role}.toml --data-dir unused --check-config");
