@@ -14,7 +14,10 @@ jobs:
       - name: Check that the tag is the version
         run: test "v$(cargo pkgid --package isopod | sed 's/.*@//')" = "$GITHUB_REF_NAME"
       - run: cargo package --workspace --locked
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file CHANGELOG.md
+      - name: Draft a release with its section of the changelog
+        run: |
+          awk '/^## / { section++; next } section == 1' CHANGELOG.md |
+            gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file -
         env:
           GH_TOKEN: ${{ github.token }}
   packages:
