@@ -29,7 +29,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
     /// How long the link can be opened, e.g. 90s or 1h [default: 15m]
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::POSITIVE)]
     link_ttl: Option<Duration>,
     #[command(flatten)]
     connection: Connection,
@@ -44,7 +44,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     output::line(gateway.link())?;
     output::note(format_args!(
         "The link signs one browser in as {user} and expires in {} s. Press Ctrl-C to sign out and stop.",
-        ttl.as_secs()
+        ttl.as_secs_f64()
     ));
     let (link, open) = (gateway.link().to_owned(), !args.no_open);
     let browser = async {

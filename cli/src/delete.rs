@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::client::{self, Connection};
 use crate::kinds::{Kind, NotServed, escape};
 use crate::target::{self, Scope, Target};
-use crate::{manifest, output};
+use crate::{duration, manifest, output};
 
 /// Arguments of `delete`.
 #[derive(clap::Args)]
@@ -35,12 +35,12 @@ pub(crate) struct Args {
     /// Do not wait until the objects are gone
     #[arg(long)]
     no_wait: bool,
-    /// Seconds that pods get to terminate [default: each pod's terminationGracePeriodSeconds]
-    #[arg(long, value_name = "SECONDS")]
-    grace_period: Option<u32>,
-    /// Seconds to wait until all objects are gone
-    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
-    timeout: u64,
+    /// Time that pods get to terminate; a number means seconds [default: each pod's terminationGracePeriodSeconds]
+    #[arg(long, value_name = "DURATION", value_parser = duration::ANY.default_unit("s").whole_seconds())]
+    grace_period: Option<Duration>,
+    /// Time to wait until all objects are gone; a number means seconds
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration::ANY.default_unit("s"))]
+    timeout: Duration,
     #[command(flatten)]
     connection: Connection,
 }
@@ -83,7 +83,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         }
     }
     if !args.no_wait {
-        wait_until_gone(&client, &deleted, Duration::from_secs(args.timeout)).await?;
+        wait_until_gone(&client, &deleted, args.timeout).await?;
     }
     // A selected object that disappeared in the meantime is not an error.
     if !missing.is_empty() && !args.ignore_not_found && args.selector.is_none() {
@@ -132,11 +132,11 @@ async fn of_target(args: &Args, client: &Client, target: Target) -> anyhow::Resu
 }
 
 /// Requests the deletion and returns the object's UID.
-async fn delete(client: &Client, object: &ObjectRef, grace: Option<u32>) -> anyhow::Result<Value> {
+async fn delete(client: &Client, object: &ObjectRef, grace: Option<Duration>) -> anyhow::Result<Value> {
     let mut options =
         json!({ "kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background" });
     if let Some(grace) = grace {
-        options["gracePeriodSeconds"] = grace.into();
+        options["gracePeriodSeconds"] = grace.as_secs().into();
     }
     let request = Request::delete(object.path()).header(CONTENT_TYPE, "application/json");
     let response = client::write(client, request, &options).await?;
@@ -156,7 +156,7 @@ async fn wait_until_gone(
                 let ObjectRef { kind, namespace, name } = object;
                 bail!(
                     "{name} still exists after {} s; see `isopod why {}/{name} -n {namespace}`",
-                    timeout.as_secs(),
+                    timeout.as_secs_f64(),
                     kind.singular
                 );
             }

@@ -3,6 +3,7 @@
 pub(crate) mod follow;
 
 use std::io::Write as _;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::stream::FuturesUnordered;
@@ -12,6 +13,7 @@ use kube::api::LogParams;
 use kube::{Api, Client};
 
 use crate::client::{self, Connection};
+use crate::duration;
 use crate::output::{self, Stdout};
 use crate::target::{self, Scope};
 
@@ -43,9 +45,9 @@ pub(crate) struct Args {
     /// Print only the last N lines
     #[arg(long, value_name = "N")]
     tail: Option<i64>,
-    /// Print only lines newer than this
-    #[arg(long, value_name = "SECONDS")]
-    since: Option<i64>,
+    /// Print only lines newer than this; a number means seconds
+    #[arg(long, value_name = "DURATION", value_parser = duration::ANY.default_unit("s").whole_seconds())]
+    since: Option<Duration>,
     /// Prefix each line with its timestamp
     #[arg(long)]
     timestamps: bool,
@@ -64,7 +66,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         follow: args.follow,
         previous: args.previous,
         tail_lines: args.tail,
-        since_seconds: args.since,
+        since_seconds: args.since.map(|since| since.as_secs().try_into().unwrap_or(i64::MAX)),
         timestamps: args.timestamps,
         ..LogParams::default()
     };

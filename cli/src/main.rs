@@ -36,6 +36,8 @@ mod signals;
 mod source;
 mod target;
 mod tenant;
+#[cfg(test)]
+mod tests;
 mod version;
 mod why;
 
@@ -121,14 +123,4 @@ fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result
     // Blocking work, such as a compilation or a read of stdin, must not delay the exit.
     runtime.shutdown_background();
     outcome
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_command_line_definition_is_consistent() {
-        Cli::command().debug_assert();
-    }
 }

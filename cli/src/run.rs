@@ -49,7 +49,7 @@ pub(crate) struct Args {
     #[arg(long)]
     no_wait: bool,
     /// Maximum time to wait for the rollout
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::POSITIVE)]
     timeout: Duration,
     #[command(flatten)]
     scope: Scope,

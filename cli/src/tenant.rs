@@ -54,8 +54,8 @@ struct Access {
     /// Name of the tenant, its namespace and its registry prefix
     #[arg(value_parser = name)]
     name: String,
-    /// How long the kubeconfig's token is valid; at least 10m
-    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = validity)]
+    /// How long the kubeconfig's token is valid, from 10m to 3650d
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = duration::range("10m", "3650d").whole_seconds())]
     duration: Duration,
     /// URL of the API in the kubeconfig [default: the one that this command uses]
     #[arg(long, value_name = "URL")]
@@ -64,11 +64,6 @@ struct Access {
 
 fn name(text: &str) -> Result<String, String> {
     meta::dns_1123_label_faults(text).into_iter().next().map_or_else(|| Ok(text.to_owned()), Err)
-}
-
-fn validity(text: &str) -> Result<Duration, String> {
-    let is_valid = |time: &Duration| (600..=3650 * 86_400).contains(&time.as_secs());
-    Some(duration::parse(text)?).filter(is_valid).ok_or_else(|| "must be from 10m to 3650d".to_owned())
 }
 
 /// Only the kubeconfig goes to standard output.

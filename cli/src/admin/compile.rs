@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use isopod_wasm::{Compiler, Config, Options, Runtime, Scheduling};
 
+use crate::duration;
+
 /// The hidden command that a compiler process runs.
 pub(crate) const COMMAND: &str = "compile-for-node";
 /// Memory limit of a compiler process. Compiling a Python interpreter with its libraries needs a fifth of it.
@@ -21,9 +23,9 @@ pub(crate) struct RuntimeArgs {
     /// How WebAssembly guests share the CPU. CPU limits apply either way
     #[arg(long, env = "ISOPOD_GUEST_SCHEDULING", value_name = "MODE", value_enum, default_value_t = GuestScheduling::Fair)]
     guest_scheduling: GuestScheduling,
-    /// CPU time that compiling one WebAssembly artifact may use, summed over all threads
-    #[arg(long, env = "ISOPOD_COMPILE_CPU_SECONDS", value_name = "N", default_value_t = isopod_wasm::DEFAULT_COMPILE_TIME.as_secs(), value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    compile_cpu_seconds: u64,
+    /// CPU time that compiling one WebAssembly artifact may use, summed over all threads; a number means seconds
+    #[arg(long, env = "ISOPOD_COMPILE_CPU_SECONDS", value_name = "DURATION", default_value = format!("{:?}", isopod_wasm::DEFAULT_COMPILE_TIME), value_parser = duration::range("1s", "1d").default_unit("s").whole_seconds())]
+    compile_cpu_seconds: Duration,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy)]
@@ -57,7 +59,7 @@ pub(crate) fn runtime(code: PathBuf, args: &RuntimeArgs) -> anyhow::Result<Runti
     // This path still refers to the running binary after an upgrade has replaced the file.
     let program = PathBuf::from("/proc/self/exe");
     let compiler = Some(Compiler { program, verb: COMMAND, memory: MEMORY_BYTES, environment: ENVIRONMENT });
-    let compile_time = Duration::from_secs(args.compile_cpu_seconds);
+    let compile_time = args.compile_cpu_seconds;
     let mut options = Options::default();
     options.scheduling = match args.guest_scheduling {
         GuestScheduling::Fair => Scheduling::Fair,

@@ -74,7 +74,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FAULT,…", value_enum, value_delimiter = ',', default_values_t = FaultKind::DEFAULT)]
     faults: Vec<FaultKind>,
     /// Duration of the long pauses and the partitions, e.g. 20s or 2m
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "20s")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::POSITIVE, default_value = "20s")]
     outage: Duration,
     #[arg(long = network::FLAG, hide = true)]
     in_namespace: bool,
@@ -82,7 +82,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=100))]
     rounds: u8,
     /// Keep starting rounds until this much time has passed, e.g. 90s or 10m
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "rounds")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::POSITIVE, conflicts_with = "rounds")]
     duration: Option<Duration>,
     /// Shuffle the faults of each round with this seed
     #[arg(long, value_name = "N")]

@@ -27,7 +27,7 @@ enum Command {
         #[arg(long, env = "ISOPOD_ENCRYPTION_KEY_FILE", value_name = "FILE")]
         encryption_key_file: Option<PathBuf>,
         /// How long to wait for a running member
-        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse)]
+        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::POSITIVE)]
         timeout: Duration,
     },
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use isopod_control::certificates::kubeconfig::{self, Entry};
 use isopod_control::security::CertificateAuthority;
 use isopod_control::security::ca::{self, Subject};
@@ -32,14 +32,13 @@ pub(crate) struct Args {
     /// Group of that user
     #[arg(long, value_name = "GROUP", requires = "user", value_parser = unreserved)]
     group: Option<String>,
-    /// Lifetime of the certificate, which cannot be revoked
-    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = duration::parse)]
+    /// Lifetime of the certificate, which cannot be revoked; at most 3650d
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = duration::range("1s", "3650d").whole_seconds())]
     ttl: Duration,
 }
 
 /// Runs the command. Blocks.
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
-    ensure!(args.ttl <= 10 * ca::LIFE, "--ttl must be at most 3650d");
     let data_dir = args.member.or_dev().path()?;
     let authority = CertificateAuthority::load(&data_dir)?.with_context(|| {
         format!("{} is not the data directory of a member: set --data-dir", data_dir.display())

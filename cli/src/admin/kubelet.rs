@@ -11,16 +11,12 @@ use crate::duration;
 #[derive(clap::Args, Clone)]
 #[group(skip)]
 pub(crate) struct Args {
-    /// Time that pods get to terminate when the node stops. With 0s the node exits at once and resumes its pods at the next start
-    #[arg(long, env = "ISOPOD_SHUTDOWN_GRACE_PERIOD", value_name = "DURATION", default_value = "30s", value_parser = time)]
+    /// Time that pods get to terminate when the node stops. With 0 the node exits at once and resumes its pods at the next start
+    #[arg(long, env = "ISOPOD_SHUTDOWN_GRACE_PERIOD", value_name = "DURATION", default_value = "30s", value_parser = duration::ANY.whole_seconds())]
     pub(crate) shutdown_grace_period: Duration,
-    /// Part of that time reserved for system-cluster-critical and system-node-critical pods, which terminate last
-    #[arg(long, env = "ISOPOD_SHUTDOWN_GRACE_PERIOD_CRITICAL_PODS", value_name = "DURATION", default_value = "10s", value_parser = time)]
+    /// Part of --shutdown-grace-period that is reserved for system-cluster-critical and system-node-critical pods, which terminate last
+    #[arg(long, env = "ISOPOD_SHUTDOWN_GRACE_PERIOD_CRITICAL_PODS", value_name = "DURATION", default_value = "10s", value_parser = duration::ANY.whole_seconds())]
     shutdown_grace_period_critical_pods: Duration,
-}
-
-fn time(text: &str) -> Result<Duration, String> {
-    if text == "0s" { Ok(Duration::ZERO) } else { duration::parse(text) }
 }
 
 impl Args {
@@ -42,7 +38,7 @@ pub(crate) struct Eviction {
     #[arg(long, env = "ISOPOD_EVICTION_HARD", value_name = "LIST")]
     eviction_hard: Option<Thresholds>,
     /// Time to wait before clearing a pressure condition
-    #[arg(long, env = "ISOPOD_EVICTION_PRESSURE_TRANSITION_PERIOD", value_name = "DURATION", default_value = "5m", value_parser = time)]
+    #[arg(long, env = "ISOPOD_EVICTION_PRESSURE_TRANSITION_PERIOD", value_name = "DURATION", default_value = "5m", value_parser = duration::ANY)]
     eviction_pressure_transition_period: Duration,
 }
 

@@ -35,11 +35,7 @@ enum Command {
         output: Format,
     },
     /// Create a join token and print the command that starts a new member
-    Add {
-        /// Lifetime of the token, e.g. 30m, 1h or 7d
-        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = token::duration)]
-        ttl: std::time::Duration,
-    },
+    Add(token::Lifetime),
     /// Promote a caught-up learner to voter now; the leader also does this automatically
     Promote {
         /// Member name or ID
@@ -64,7 +60,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let client = || args.connection.client();
     match args.command {
         Command::List { output } => list::run(&client().await?, output).await,
-        Command::Add { ttl } => {
+        Command::Add(token::Lifetime { ttl }) => {
             let NewToken { server, token, .. } = token::create(&args.connection, Role::Server, ttl).await?;
             output::line(format_args!(
                 "On the new machine, set its addresses in /etc/isopod/server.toml. Then run, before the token expires:

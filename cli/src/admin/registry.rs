@@ -14,7 +14,7 @@ use crate::duration;
 #[group(skip)]
 pub(crate) struct MemberArgs {
     /// Time after which a displaced image that no workload or rollout history names is deleted
-    #[arg(long, env = "ISOPOD_REGISTRY_RETENTION", value_name = "DURATION", default_value = "7d", value_parser = duration::parse)]
+    #[arg(long, env = "ISOPOD_REGISTRY_RETENTION", value_name = "DURATION", default_value = "7d", value_parser = duration::POSITIVE.whole_seconds())]
     registry_retention: Duration,
     /// Disk space that the registry and key-value data leave free, besides twice the store's size [default: a tenth of the disk, from 64Mi to 4Gi]
     #[arg(long, env = "ISOPOD_REGISTRY_DISK_RESERVE", value_name = "SIZE", value_parser = size)]

@@ -66,8 +66,8 @@ pub(crate) struct Args {
     /// Service address range, loopback or private [default: the existing cluster's, or 127.43.0.0/16 for a new one]
     #[arg(long, env = "ISOPOD_SERVICE_CIDR", value_name = "CIDR")]
     service_cidr: Option<String>,
-    /// Lifetime of node certificates, e.g. 12h or 365d; nodes renew after two thirds of it
-    #[arg(long, env = "ISOPOD_NODE_CERTIFICATE_TTL", value_name = "DURATION", default_value = "365d", value_parser = certificate_ttl)]
+    /// Lifetime of node certificates, from 10s to 3650d; nodes renew after two thirds of it
+    #[arg(long, env = "ISOPOD_NODE_CERTIFICATE_TTL", value_name = "DURATION", default_value = "365d", value_parser = duration::range("10s", "3650d").whole_seconds())]
     node_certificate_ttl: Duration,
     /// Maximum concurrent read requests, shared among priority levels (docs/overload.md)
     #[arg(long, env = "ISOPOD_MAX_REQUESTS_INFLIGHT", value_name = "N", default_value_t = Limits::default().reads, value_parser = inflight)]
@@ -99,13 +99,6 @@ fn inflight(text: &str) -> Result<usize, String> {
     if bounds.contains(&number) { Ok(number) } else { Err("must be from 20 to 100000".to_owned()) }
 }
 
-/// The minimum leaves a node time to renew.
-fn certificate_ttl(text: &str) -> Result<Duration, String> {
-    let life = duration::parse(text)?;
-    let bounds = Duration::from_secs(10)..=Duration::from_secs(10 * 365 * 86_400);
-    if bounds.contains(&life) { Ok(life) } else { Err("must be from 10s to 3650d".to_owned()) }
-}
-
 impl Args {
     fn beginning(&self) -> anyhow::Result<StartMode> {
         match (&self.join, &self.token) {
@@ -127,9 +120,9 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(600);
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let started = Instant::now();
     let requested = args.beginning()?;
+    args.service.start_logging();
     let mut options = args.cluster.options()?;
     options.security = Some(args.security.settings());
-    args.service.start_logging();
     let schedule = args.backups.schedule()?;
     let mut config = Config {
         beginning: args.first_start.check(&args.data_dir, &requested)?,

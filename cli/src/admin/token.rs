@@ -18,10 +18,8 @@ use rustls_pki_types::CertificateDer;
 use serde_json::json;
 
 use crate::client::Connection;
+use crate::duration;
 use crate::output::{self, Format, Stdout};
-
-/// Limits how long a forgotten token stays usable.
-const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Arguments of `token`.
 #[derive(clap::Args)]
@@ -39,9 +37,8 @@ enum Command {
         /// What may join with it: one server, or any number of nodes
         #[arg(long, value_enum)]
         role: RoleArg,
-        /// Lifetime of the token, e.g. 30m, 1h or 7d
-        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
-        ttl: Duration,
+        #[command(flatten)]
+        lifetime: Lifetime,
         /// Output format
         #[arg(short, long, value_enum, default_value_t = Format::Text)]
         output: Format,
@@ -60,6 +57,14 @@ enum Command {
     },
 }
 
+/// The flag of the commands that create a token. Its maximum limits how long a forgotten token stays usable.
+#[derive(clap::Args)]
+pub(super) struct Lifetime {
+    /// Lifetime of the token, at most 30d
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::range("1s", "30d").whole_seconds())]
+    pub(super) ttl: Duration,
+}
+
 /// Values of `--role`.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum RoleArg {
@@ -72,12 +77,12 @@ enum RoleArg {
 /// Runs the subcommand.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
-        Command::Create { role, ttl, output } => {
+        Command::Create { role, lifetime, output } => {
             let role = match role {
                 RoleArg::Server => Role::Server,
                 RoleArg::Node => Role::Node,
             };
-            let created = create(&args.connection, role, ttl).await?;
+            let created = create(&args.connection, role, lifetime.ttl).await?;
             print_created(&created, role, output)
         }
         Command::List { output } => list(&args.connection.client().await?, output).await,
@@ -178,24 +183,4 @@ async fn delete(client: &Client, id: &str) -> anyhow::Result<()> {
 /// Parses `--token`, which may have come from a file with a byte order mark.
 pub(crate) fn parse(text: &str) -> anyhow::Result<JoinToken> {
     text.trim_start_matches('\u{feff}').parse().context("invalid --token")
-}
-
-/// Parses `--ttl`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let time = crate::duration::parse(text)?;
-    if time > TTL_MAX { Err("the maximum lifetime is 30 days".to_owned()) } else { Ok(time) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_a_number_and_a_unit() {
-        assert_eq!(duration("90s"), Ok(Duration::from_secs(90)));
-        assert_eq!(duration("30d"), Ok(TTL_MAX));
-        for bad in ["", "h", "1", "1w", "0s", "31d", "99999999999999999999h", "-1h", "1ä"] {
-            assert!(duration(bad).is_err(), "{bad:?}");
-        }
-    }
 }

@@ -60,7 +60,7 @@ pub(super) async fn wait(
             State::Failed => break ("failed to start".to_owned(), pods),
             State::Blocked if since.1.elapsed() >= BLOCKED_GRACE => break ("cannot start".to_owned(), pods),
             _ if started.elapsed() >= timeout => {
-                break (format!("is not ready after {} s", timeout.as_secs()), pods);
+                break (format!("is not ready after {} s", timeout.as_secs_f64()), pods);
             }
             _ => {}
         }

@@ -193,7 +193,7 @@ pub(super) async fn inject(fault: Fault, fleet: &mut Fleet, setup: Setup<'_>) ->
 /// These texts are the `what` of the JSON report, which scripts match on.
 fn describe(fault: Fault, outage: Duration, fleet: &Fleet, leader: usize, follower: usize) -> String {
     let name = |index: usize| &fleet.members[index].process.name;
-    let (node, seconds) = (&fleet.nodes[0].name, outage.as_secs());
+    let (node, seconds) = (&fleet.nodes[0].name, outage.as_secs_f64());
     match fault {
         Fault::KillLeader => format!("kill -9 {}, which leads", name(leader)),
         Fault::KillFollower => format!("kill -9 {}, which follows", name(follower)),

@@ -14,8 +14,8 @@ pub(super) struct BackupFlags {
     /// Write backups to this directory, or to s3://BUCKET/PREFIX with $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY
     #[arg(long, env = "ISOPOD_BACKUP_TO", value_name = "DESTINATION")]
     backup_to: Option<String>,
-    /// Time between backups
-    #[arg(long, env = "ISOPOD_BACKUP_INTERVAL", value_name = "DURATION", default_value = "6h", value_parser = interval, requires = "backup_to")]
+    /// Time between backups, at most 365d
+    #[arg(long, env = "ISOPOD_BACKUP_INTERVAL", value_name = "DURATION", default_value = "6h", value_parser = duration::range("1s", "365d").whole_seconds(), requires = "backup_to")]
     backup_interval: Duration,
     /// Number of backups to keep
     #[arg(long, env = "ISOPOD_BACKUP_KEEP", value_name = "N", default_value_t = 28, value_parser = clap::value_parser!(u16).range(1..), requires = "backup_to")]
@@ -32,11 +32,6 @@ pub(super) struct BackupFlags {
     /// Send no checksum header, for S3 services that refuse it; buckets with Object Lock need it
     #[arg(long, env = "ISOPOD_BACKUP_S3_DISABLE_CHECKSUM", requires = "backup_to")]
     backup_s3_disable_checksum: bool,
-}
-
-fn interval(text: &str) -> Result<Duration, String> {
-    let interval = Some(duration::parse(text)?).filter(|interval| interval.as_secs() <= 365 * 86_400);
-    interval.ok_or_else(|| "must be at most 365d".to_owned())
 }
 
 impl BackupFlags {

@@ -9,7 +9,10 @@ use isopod_control::membership::ranges::{self, PodRange};
 use isopod_control::membership::version::ClusterVersion;
 use isopod_control::run::{Options, Timing};
 
-use crate::duration;
+use crate::{duration, output};
+
+/// The resolution of Raft's timers.
+const TICK: Duration = Duration::from_millis(20);
 
 /// Flags that should be the same on all members.
 #[derive(clap::Args)]
@@ -23,21 +26,21 @@ pub(super) struct ClusterFlags {
     #[arg(long, env = "ISOPOD_NODE_CIDR_MASK_SIZE", value_name = "N", requires = "pod_cidr")]
     node_cidr_mask_size: Option<u8>,
     /// Time between the leader's heartbeats, from 20ms to 1s in steps of 20ms
-    #[arg(long, env = "ISOPOD_HEARTBEAT_INTERVAL", value_name = "DURATION", default_value = "40ms", value_parser = time)]
+    #[arg(long, env = "ISOPOD_HEARTBEAT_INTERVAL", value_name = "DURATION", default_value = "40ms", value_parser = duration::POSITIVE)]
     heartbeat_interval: Duration,
     /// Time without a heartbeat before an election, from 200ms to 10s and at least five heartbeat intervals
-    #[arg(long, env = "ISOPOD_ELECTION_TIMEOUT", value_name = "DURATION", default_value = "200ms", value_parser = time)]
+    #[arg(long, env = "ISOPOD_ELECTION_TIMEOUT", value_name = "DURATION", default_value = "200ms", value_parser = duration::POSITIVE)]
     election_timeout: Duration,
     /// Time without a heartbeat after which a node is marked unreachable, from 15s to 1d; nodes report every 10s
-    #[arg(long, env = "ISOPOD_NODE_MONITOR_GRACE_PERIOD", value_name = "DURATION", default_value = "50s", value_parser = grace::<15>)]
+    #[arg(long, env = "ISOPOD_NODE_MONITOR_GRACE_PERIOD", value_name = "DURATION", default_value = "50s", value_parser = duration::range("15s", "1d"))]
     node_monitor_grace_period: Duration,
-    /// The same, for a node whose connection was closed, from 1s to 1d
-    #[arg(long, env = "ISOPOD_NODE_DISCONNECT_GRACE_PERIOD", value_name = "DURATION", default_value = "2s", value_parser = grace::<1>)]
+    /// Time after which a node whose connection was closed is marked unreachable, from 1s to 1d
+    #[arg(long, env = "ISOPOD_NODE_DISCONNECT_GRACE_PERIOD", value_name = "DURATION", default_value = "2s", value_parser = duration::range("1s", "1d"))]
     node_disconnect_grace_period: Duration,
     /// Unreachable nodes per second whose pods are evicted; 0 evicts none
     #[arg(long, env = "ISOPOD_NODE_EVICTION_RATE", value_name = "RATE", default_value_t = EvictionRates::default().primary, value_parser = rate)]
     node_eviction_rate: f64,
-    /// The same while at least three nodes, and 55% of all, are unhealthy
+    /// Eviction rate while at least three nodes, and 55% of all, are unhealthy
     #[arg(long, env = "ISOPOD_SECONDARY_NODE_EVICTION_RATE", value_name = "RATE", default_value_t = EvictionRates::default().secondary, value_parser = rate)]
     secondary_node_eviction_rate: f64,
     /// Keep the cluster version from rising above this one, so that a rollback stays possible (docs/upgrades.md)
@@ -60,6 +63,11 @@ impl ClusterFlags {
         options.timing = Timing::new(heartbeat, election).with_context(|| {
             format!("cannot use --heartbeat-interval {heartbeat:?} with --election-timeout {election:?}")
         })?;
+        for (flag, time) in [("--heartbeat-interval", heartbeat), ("--election-timeout", election)] {
+            if !time.as_nanos().is_multiple_of(TICK.as_nanos()) {
+                output::note(format_args!("note: {flag} {time:?} is rounded down to a multiple of {TICK:?}"));
+            }
+        }
         options.pod_range =
             self.pod_cidr.map(|cidr| PodRange::new(cidr, self.node_cidr_mask_size)).transpose()?;
         options.nodes.grace = self.node_monitor_grace_period;
@@ -71,19 +79,6 @@ impl ClusterFlags {
         options.max_cluster_version = self.max_cluster_version.map(ClusterVersion);
         Ok(options)
     }
-}
-
-fn time(text: &str) -> Result<Duration, String> {
-    let time = match text.strip_suffix("ms") {
-        Some(number) => number.parse().ok().map(Duration::from_millis),
-        None => duration::parse(text).ok(),
-    };
-    time.ok_or_else(|| "expected a positive integer and a unit, such as 500ms or 20s".to_owned())
-}
-
-fn grace<const MIN_SECONDS: u64>(text: &str) -> Result<Duration, String> {
-    let grace = Some(time(text)?).filter(|grace| (MIN_SECONDS..=86_400).contains(&grace.as_secs()));
-    grace.ok_or_else(|| format!("must be from {MIN_SECONDS}s to 1d"))
 }
 
 fn rate(text: &str) -> Result<f64, String> {

@@ -8,6 +8,8 @@ use isopod_control::run::Security;
 use isopod_control::security::oidc;
 use rustls_pki_types::ServerName;
 
+use crate::duration;
+
 #[derive(clap::Args)]
 #[command(next_help_heading = "Security")]
 pub(super) struct SecurityFlags {
@@ -53,15 +55,16 @@ struct AuditFlags {
         requires = "audit_log_path"
     )]
     audit_log_maxbackup: usize,
-    /// Days to keep rotated files; 0 keeps them regardless of age
+    /// Time to keep rotated files; a number means days, and 0 keeps them regardless of age
     #[arg(
         long,
         env = "ISOPOD_AUDIT_LOG_MAXAGE",
-        value_name = "DAYS",
-        default_value_t = 0,
+        value_name = "DURATION",
+        default_value = "0",
+        value_parser = duration::ANY.default_unit("d"),
         requires = "audit_log_path"
     )]
-    audit_log_maxage: u32,
+    audit_log_maxage: Duration,
     /// Whether to serve requests while the log cannot be written
     #[arg(long, env = "ISOPOD_AUDIT_LOG_ON_FAILURE", value_name = "ACTION", default_value = "continue", value_parser = ["continue", "reject"], requires = "audit_log_path")]
     audit_log_on_failure: String,
@@ -120,14 +123,13 @@ impl SecurityFlags {
 
 impl AuditFlags {
     fn config(&self) -> Option<audit::Config> {
-        let limit = |number: u32| Some(u64::from(number)).filter(|number| *number > 0);
         Some(audit::Config {
             path: self.audit_log_path.clone()?,
             policy_file: self.audit_policy_file.clone(),
             rotation: Rotation {
-                max_bytes: limit(self.audit_log_maxsize).map(|mebibytes| mebibytes << 20),
+                max_bytes: Some(u64::from(self.audit_log_maxsize) << 20).filter(|bytes| *bytes > 0),
                 max_backups: Some(self.audit_log_maxbackup).filter(|number| *number > 0),
-                max_age: limit(self.audit_log_maxage).map(|days| Duration::from_secs(days * 86_400)),
+                max_age: Some(self.audit_log_maxage).filter(|age| !age.is_zero()),
             },
             on_failure: if self.audit_log_on_failure == "reject" {
                 OnFailure::Reject
