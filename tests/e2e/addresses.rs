@@ -192,7 +192,6 @@ fn a_node_takes_the_address_that_routes_to_its_member_until_it_is_given_another(
     let join = format!("node --docker none --name n2 --server 192.0.2.1:6443 --token {}", lan.token("node"));
     for (flags, expected) in [
         ("--address 192.0.2.1", "is not an address of this machine"),
-        ("--address 127.0.0.1", "omit --address to use 192.0.2.2"),
         ("--address 10.7.0.1 --pod-cidr 10.7.0.0/24", "this node has the address 10.7.0.1"),
     ] {
         let error = refusal(lan.hosts.command(2, "timeout"), &lan.path("n2"), &format!("{join} {flags}"));
@@ -212,6 +211,17 @@ fn a_node_takes_the_address_that_routes_to_its_member_until_it_is_given_another(
     }
     let log = lan.log("n2");
     assert!(log.contains("name x has no effect") && log.contains("127.9.0.0/24 has no effect"), "{log}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_with_a_loopback_address_joins_a_member_on_another_machine_with_a_warning() {
+    let mut lan = Lan::new(2);
+    lan.member(1, &[]);
+    lan.node(2, &["--address", "127.0.0.11"]);
+    await_output(&lan, "get node n2 -o jsonpath={.status.addresses[0].address}", "127.0.0.11");
+    let log = lan.log("n2");
+    assert!(log.contains("warning: other machines cannot reach this node"), "{log}");
 }
 
 #[test]

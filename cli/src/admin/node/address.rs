@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
+
+use crate::output;
 
 /// Checks that the address belongs to this machine.
 pub(super) fn check_local(address: IpAddr) -> anyhow::Result<()> {
@@ -25,12 +27,17 @@ pub(super) async fn for_joining(wanted: Option<IpAddr>, server: &str) -> anyhow:
     let route = members.into_iter().find_map(|member| Some((member, source_towards(member)?)));
     let (member, source) =
         route.with_context(|| format!("cannot connect to {server}: this machine has no route to it"))?;
-    match wanted {
-        Some(address) if address.is_loopback() && is_remote(member) => bail!(
-            "{address} is a loopback address, but the member {server} is on another machine and could not reach it: omit --address to use {source}"
-        ),
-        _ => Ok(wanted.unwrap_or(source)),
+    if let Some(address) = wanted.filter(|address| address.is_loopback() && is_remote(member)) {
+        warn_loopback(address);
     }
+    Ok(wanted.unwrap_or(source))
+}
+
+/// The warning for a node with a loopback address whose member is on another machine.
+pub(super) fn warn_loopback(address: IpAddr) {
+    output::note(format_args!(
+        "warning: other machines cannot reach this node's pods and ports at {address}: set --address to an address that they can reach"
+    ));
 }
 
 /// Whether the address routes to another machine.

@@ -121,10 +121,7 @@ impl Setup {
         flags.address.map(address::check_local).transpose()?;
         let mut members = joined.grant.servers.iter().filter_map(|server| server.parse().ok());
         if joined.address.is_loopback() && members.any(address::is_remote) {
-            output::note(format_args!(
-                "warning: nodes on other machines cannot reach this node at {}: set --address to an address of this machine",
-                joined.address
-            ));
+            address::warn_loopback(joined.address);
         }
         let name = joined.name.clone();
         Ok(Setup { flags, data_dir, name, pod_cidr: None, joined: Some(joined), lock: None, runtime: None })
