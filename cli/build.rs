@@ -1,7 +1,8 @@
-//! Finds the commit that is being built, for `isopod version` and `/version`, and sets the link options of `--profile dist`.
+//! Finds the commit that is being built and the crates that log filters cover, and sets the link options of `--profile dist`.
 
 #![allow(clippy::print_stdout, reason = "cargo reads its instructions from standard output")]
 
+use std::collections::BTreeSet;
 use std::env::var;
 use std::path::Path;
 use std::process::Command;
@@ -15,6 +16,14 @@ fn main() {
     let commit = commit.filter(|commit| commit.bytes().all(|byte| byte.is_ascii_hexdigit()));
     println!("cargo::rustc-env=ISOPOD_COMMIT={}", commit.unwrap_or_default());
 
+    // A published package has its own copy.
+    let file = ["Cargo.lock", "../Cargo.lock"].into_iter().find(|file| Path::new(file).exists());
+    let file = file.expect("cargo writes the lock file before it builds");
+    println!("cargo::rerun-if-changed={file}");
+    let lock = std::fs::read_to_string(file).expect("cargo has read the lock file");
+    println!("cargo::rustc-env=ISOPOD_CONTROL_CRATES={}", crates_of("isopod-control", &lock));
+    println!("cargo::rustc-env=ISOPOD_NODE_CRATES={}", crates_of("isopod-node", &lock));
+
     // `PROFILE` is "release" for every profile that inherits from it, but the output directory is `<profile>/build/...`.
     let out = var("OUT_DIR").unwrap_or_default();
     if out.rsplit_once("/build/").is_some_and(|(profile, _)| profile.ends_with("/dist")) {
@@ -26,6 +35,19 @@ fn main() {
             );
         }
     }
+}
+
+/// The log targets of a crate and of all of Isopod's crates that it uses, except for the store.
+fn crates_of<'a>(root: &'a str, lock: &'a str) -> String {
+    let (mut found, mut pending) = (BTreeSet::from([root]), vec![root]);
+    while let Some(name) = pending.pop() {
+        let header = format!("name = \"{name}\"");
+        let package = lock.split("[[package]]").find(|package| package.trim_start().starts_with(&header));
+        let words = package.expect("the lock file has every dependency").split(['"', ' ']);
+        let used = words.filter(|word| word.starts_with("isopod-") && *word != "isopod-raft-store");
+        pending.extend(used.filter(|name| found.insert(*name)));
+    }
+    Vec::from_iter(found).join(" ").replace('-', "_")
 }
 
 /// Links an empty program with the build's own settings: lld, gold and mold have the option, and GNU ld does not.

@@ -4,6 +4,7 @@
 //!
 //! A line that cannot be written is dropped, so that a full disk or a closed pipe does not stop the process.
 
+mod filter;
 mod json;
 
 use std::io::{self, IsTerminal as _};
@@ -12,7 +13,6 @@ use std::sync::Mutex;
 
 use anyhow::Context as _;
 use isopod_fs::RotatingFile;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::output::{self, Format};
@@ -22,29 +22,9 @@ pub(crate) const FILE: &str = "isopod.log";
 /// Size at which the log file is rotated; the kubelet's default for container logs.
 const FILE_BYTES: u64 = 10 << 20;
 
-/// Makes a directive for `isopod_control` or `isopod_node` cover all crates of that part. Targets match by prefix.
-fn with_sub_crates(filter: &str) -> String {
-    let directives = filter.split(',').flat_map(|directive| {
-        let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-        let crates = match target {
-            "isopod_control" => {
-                "apiserver auth backup cluster controllers kubelet_client kv reconcile registry scheduler storage"
-            }
-            "isopod_node" => "agent capabilities docker images kv_client proxy wasm",
-            _ => "",
-        };
-        crates
-            .split_whitespace()
-            .map(move |name| format!("isopod_{name}{level}"))
-            .chain([directive.to_owned()])
-    });
-    directives.collect::<Vec<_>>().join(",")
-}
-
 fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool, format: Format) {
-    let filter =
-        std::env::var("ISOPOD_LOG").ok().and_then(|text| EnvFilter::try_new(with_sub_crates(&text)).ok());
-    let filter = filter.unwrap_or_else(|| EnvFilter::new("info"));
+    let (filter, warning) =
+        filter::parse(&std::env::var_os("ISOPOD_LOG").unwrap_or_default().to_string_lossy());
     // The subscriber reports its own errors with `eprintln!`, which panics if standard error is closed.
     let quiet = tracing_subscriber::fmt().log_internal_errors(false);
     let subscriber = quiet.with_env_filter(filter).with_ansi(ansi).with_writer(writer);
@@ -54,6 +34,10 @@ fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool
             output::NOTES.get_or_init(|| json::note);
             subscriber.event_format(json::Json).init();
         }
+    }
+    // Not through the filter, which may hide it.
+    if let Some(warning) = warning {
+        output::note(format_args!("warning: {warning}"));
     }
 }
 
@@ -71,18 +55,4 @@ pub(crate) fn to_file(data_dir: &Path) -> anyhow::Result<()> {
 /// Logs to standard error.
 pub(crate) fn to_stderr(format: Format) {
     start(io::stderr, io::stderr().is_terminal(), format);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_filter_for_the_node_covers_its_crates() {
-        let filter = with_sub_crates("warn,isopod_node=debug");
-        assert!(
-            filter.starts_with("warn,isopod_agent=debug,") && filter.ends_with(",isopod_node=debug"),
-            "{filter}"
-        );
-    }
 }
