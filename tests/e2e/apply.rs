@@ -31,7 +31,7 @@ fn owners(object: &Value) -> Vec<String> {
 
 #[test]
 fn kubectl_applies_on_the_server() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let made = server_side(&cluster, &[], SETTINGS).ok();
     assert_eq!(made, "configmap/settings serverside-applied\n");
     let first = object(&cluster, "configmap/settings");
@@ -79,7 +79,7 @@ fn kubectl_applies_on_the_server() {
 
 #[test]
 fn kubectl_shows_what_an_application_would_change() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     server_side(&cluster, &[], SETTINGS).ok();
     let changed = SETTINGS.replace("b: '1'", "b: '7'");
     for more in [&["diff", "-f", "-"][..], &["diff", "--server-side", "-f", "-"]] {
@@ -95,7 +95,7 @@ fn kubectl_shows_what_an_application_would_change() {
 
 #[test]
 fn who_applied_on_the_client_goes_over_without_conflict() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.apply(SETTINGS);
     assert_eq!(owners(&object(&cluster, "configmap/settings")), ["kubectl-client-side-apply Update"]);
     let changed = SETTINGS.replace("a: '1', b: '1'", "a: '5'");
@@ -113,7 +113,7 @@ fn who_applied_on_the_client_goes_over_without_conflict() {
 
 #[test]
 fn controllers_scheduler_and_nodes_own_what_they_write() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::push_hello(&cluster, "v1");
     let manifest = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: web}\nspec:\n  selector: {matchLabels: {app: web}}\n  template:\n    metadata: {labels: {app: web}}\n    spec: {containers: [{name: c, image: registry.local/hello:v1, ports: [{containerPort: 80}]}]}\n";
     server_side(&cluster, &[], manifest).ok();
@@ -143,12 +143,15 @@ fn controllers_scheduler_and_nodes_own_what_they_write() {
     let nowhere = owners(&object(&cluster, "pod/nowhere"));
     assert!(nowhere.contains(&"kube-scheduler Update".to_owned()), "{nowhere:?}");
     let scaled = "apiVersion: autoscaling/v1\nkind: Scale\nmetadata: {name: web}\nspec: {replicas: 2}\n";
-    let file = cluster.data_dir().join("scale.yaml");
+    let file = cluster.scratch_dir().join("scale.yaml");
     std::fs::write(&file, scaled).expect("written");
     let data = format!("@{}", file.display());
     let response = cluster.curl_api(
         &["-X", "PATCH", "-H", "Content-Type: application/apply-patch+yaml", "--data-binary", &data],
-        "/apis/apps/v1/namespaces/default/deployments/web/scale?fieldManager=scaler",
+        &format!(
+            "/apis/apps/v1/namespaces/{}/deployments/web/scale?fieldManager=scaler",
+            cluster.namespace()
+        ),
     );
     assert!(response.contains("\"replicas\":2") || response.contains("\"replicas\": 2"), "{response}");
     let owned = owners(&object(&cluster, "deployment/web"));

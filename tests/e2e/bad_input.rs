@@ -29,7 +29,7 @@ fn apply_fails(cluster: &Cluster, manifest: &str, parts: &[&str]) {
 
 #[test]
 fn manifests_that_are_wrong_say_where() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     for (manifest, parts) in [
         ("just a string", &["error"][..]),
         (
@@ -68,10 +68,10 @@ fn manifests_that_are_wrong_say_where() {
         apply_fails(&cluster, manifest, parts);
     }
     // kubectl parses YAML itself and does not send non-objects. Other clients might.
-    let file = cluster.data_dir().join("body");
+    let file = cluster.scratch_dir().join("body");
     for (body, word) in [("\"just a string\"", "string"), ("[]", "array"), ("7", "number")] {
         std::fs::write(&file, body).expect("it can be written");
-        let path = "/api/v1/namespaces/default/configmaps";
+        let path = &cluster.api_path("configmaps");
         let error = cluster.kubectl(&["create", "--raw", path, "-f", &file.display().to_string()]).err();
         assert!(error.contains(&format!("cannot unmarshal {word} into Go value")), "{body}: {error}");
     }
@@ -79,7 +79,7 @@ fn manifests_that_are_wrong_say_where() {
 
 #[test]
 fn a_name_that_is_taken_and_a_stale_version_are_conflicts() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.kubectl(&["create", "configmap", "a"]).ok();
     let taken = cluster.kubectl(&["create", "configmap", "a"]).err();
     assert!(taken.contains("configmaps \"a\" already exists"), "{taken}");
@@ -133,7 +133,7 @@ fn await_event(cluster: &Cluster, name: &str, part: &str) {
 
 #[test]
 fn an_image_that_does_not_exist_is_said_and_tried_again() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     pod(&cluster, "absent", "registry.local/absent:v1", "");
     await_event(&cluster, "absent", "Failed to pull image \"registry.local/absent:v1\"");
     await_reason(&cluster, "absent", "ImagePullBackOff");
@@ -215,19 +215,20 @@ fn a_missing_import_gets_a_warning_and_traps_only_when_it_is_called() {
 
 #[test]
 fn an_import_of_another_version_gets_a_warning_with_the_nearest() {
-    let (cluster, directory) = (Cluster::start(), tempfile::tempdir().expect("a temporary folder"));
+    let (cluster, directory) = (Cluster::shared(), tempfile::tempdir().expect("a temporary folder"));
     let file = directory.path().join("later.wasm");
     // A component that consists only of this import.
     let bytes = b"\0asm\x0d\0\x01\0\x07\x03\x01\x42\0\x0a\x1a\x01\0\x15wasi:http/types@0.4.0\x05\0";
     std::fs::write(&file, bytes).expect("it is written");
-    cluster.isopod(&["push", &file.display().to_string(), "registry.local/later:v1"]).ok();
-    let warning = cluster.kubectl(&["run", "later", "--image=registry.local/later:v1"]).stderr;
+    let image = format!("registry.local/{}:v1", cluster.repository("later"));
+    cluster.isopod(&["push", &file.display().to_string(), &image]).ok();
+    let warning = cluster.kubectl(&["run", "later", "--image", &image]).stderr;
     assert!(warning.contains("wasi:http/types@0.4.0 (offered: wasi:http/types@0.2.12)"), "{warning}");
 }
 
 #[test]
 fn a_corrupt_file_is_refused_when_it_is_pushed() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let directory = tempfile::tempdir().expect("a temporary folder");
     let text = directory.path().join("text.wasm");
     std::fs::write(&text, "not wasm").expect("written");
@@ -261,15 +262,15 @@ fn an_artifact_that_was_damaged_in_the_registry_is_not_run() {
 
 #[test]
 fn a_trap_fails_its_request_alone_and_is_reported_with_its_backtrace() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.isopod(&["push", &guest("unruly"), "registry.local/unruly:v1"]).ok();
     pod(&cluster, "trap", "registry.local/unruly:v1", "    ports: [{containerPort: 80}]\n");
     cluster.kubectl(&["expose", "pod", "trap", "--port=80"]).ok();
     cluster.kubectl(&["wait", "pod/trap", "--for=condition=Ready", "--timeout=60s"]).ok();
     cluster.await_response("trap", "/");
-    let (status, _) = cluster.curl("trap", "default", "/trap");
+    let (status, _) = cluster.get("trap", "/trap");
     assert_eq!(status, 500);
-    let (status, body) = cluster.curl("trap", "default", "/");
+    let (status, body) = cluster.get("trap", "/");
     assert_eq!(status, 200, "{body}");
     await_event(&cluster, "trap", "unreachable");
     await_event(&cluster, "trap", "unruly.wasm!");
@@ -297,7 +298,7 @@ fn a_trap_fails_its_request_alone_and_is_reported_with_its_backtrace() {
 
 #[test]
 fn memory_beyond_the_limit_ends_a_command_as_oomkilled() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.isopod(&["push", &guest("tool"), "registry.local/tool:v1"]).ok();
     pod(
         &cluster,
@@ -311,7 +312,7 @@ fn memory_beyond_the_limit_ends_a_command_as_oomkilled() {
 
 #[test]
 fn a_command_leaves_a_message_about_its_end() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("tool");
     let once = "    args: [write, /dev/termination-log]\n  restartPolicy: Never\n";
     pod(&cluster, "last", "registry.local/tool:v1", once);
@@ -341,12 +342,13 @@ fn an_endless_loop_does_not_stop_its_neighbours() {
 
 #[test]
 fn an_exit_code_is_reported_and_a_crash_loop_backs_off() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.isopod(&["push", &guest("tool"), "registry.local/tool:v1"]).ok();
     pod(&cluster, "fails", "registry.local/tool:v1", "    args: [exit, \"3\"]\n");
     let state = await_reason(&cluster, "fails", "CrashLoopBackOff");
     assert!(state.contains("\"exitCode\":3"), "{state}");
-    assert!(state.contains("back-off 10s restarting failed container=c pod=fails_default"), "{state}");
+    let expected = format!("back-off 10s restarting failed container=c pod=fails_{}", cluster.namespace());
+    assert!(state.contains(&expected), "{state}");
     pod(&cluster, "succeeds", "registry.local/tool:v1", "    args: [exit, \"0\"]\n  restartPolicy: Never\n");
     await_reason(&cluster, "succeeds", "Completed");
     let phase = cluster.kubectl(&["get", "pod", "succeeds", "-o", "jsonpath={.status.phase}"]).ok();
@@ -355,7 +357,7 @@ fn an_exit_code_is_reported_and_a_crash_loop_backs_off() {
 
 #[test]
 fn a_missing_config_map_key_is_named() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     push_hello(&cluster, "v1");
     let env = "    env:\n    - name: A\n      valueFrom: {configMapKeyRef: {name: absent, key: k}}\n";
     pod(&cluster, "config", "registry.local/hello:v1", env);
@@ -365,7 +367,8 @@ fn a_missing_config_map_key_is_named() {
     cluster.kubectl(&["create", "configmap", "partial", "--from-literal=other=1"]).ok();
     pod(&cluster, "key", "registry.local/hello:v1", &env.replace("absent", "partial"));
     let state = await_reason(&cluster, "key", "CreateContainerConfigError");
-    assert!(state.contains("couldn't find key k in ConfigMap default/partial"), "{state}");
+    let expected = format!("couldn't find key k in ConfigMap {}/partial", cluster.namespace());
+    assert!(state.contains(&expected), "{state}");
 }
 
 #[test]
@@ -396,7 +399,7 @@ fn a_privileged_port_without_the_right_to_it_still_works_through_the_ingress() {
 
 #[test]
 fn bodies_too_large_or_too_deep_are_refused() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let large = format!(
         r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"large"}},"data":{{"a":"{}"}}}}"#,
         "x".repeat(4 << 20)
@@ -413,13 +416,7 @@ fn bodies_too_large_or_too_deep_are_refused() {
     let file = directory.path().join("deep.json");
     std::fs::write(&file, deep).expect("written");
     let error = cluster
-        .kubectl(&[
-            "create",
-            "--raw",
-            "/api/v1/namespaces/default/configmaps",
-            "-f",
-            &file.display().to_string(),
-        ])
+        .kubectl(&["create", "--raw", &cluster.api_path("configmaps"), "-f", &file.display().to_string()])
         .err();
     assert!(error.contains("depth") || error.contains("deep"), "{error}");
     cluster.kubectl(&["get", "namespaces"]).ok();

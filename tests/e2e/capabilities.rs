@@ -51,7 +51,7 @@ impl<'a> App<'a> {
         };
         let path: String =
             words.iter().map(|word| format!("/{}", word.bytes().map(encode).collect::<String>())).collect();
-        self.cluster.curl(self.name, "default", &path)
+        self.cluster.get(self.name, &path)
     }
 
     /// The result of a call that must succeed.
@@ -94,7 +94,7 @@ fn secret(cluster: &Cluster, name: &str, data: &Value) {
 
 #[test]
 fn components_read_configuration_and_write_to_the_log() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster
         .kubectl(&[
             "create",

@@ -12,7 +12,7 @@ fn chart(name: &str) -> String {
 
 #[test]
 fn a_chart_uses_a_library_and_one_dependency_under_two_names() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     push_hello(&cluster, "v1");
     let api = chart("api");
     let begin = |args: &[&str]| helm(&cluster, &[&["upgrade", "--install", "app", &api][..], args].concat());
@@ -38,7 +38,7 @@ fn a_chart_uses_a_library_and_one_dependency_under_two_names() {
 
 #[test]
 fn a_chart_leaves_behind_what_it_says_is_to_be_kept() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("tool");
     let scheduled = chart("scheduled");
     helm(&cluster, &["install", "night", &scheduled, "--timeout=60s"]).ok();
@@ -80,7 +80,7 @@ fn a_chart_gives_its_program_rights() {
 
 #[test]
 fn a_chart_asks_which_kinds_the_cluster_has() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let guarded = chart("guarded");
     let shown = helm(&cluster, &["install", "wall", &guarded, "--dry-run=server"]).ok();
     assert_has(&shown, &["kind: NetworkPolicy", "kind: Ingress"]);

@@ -182,7 +182,7 @@ spec: {{storageClassName: manual, selector: {{matchLabels: {{kind: disk}}}}, acc
 
 #[test]
 fn an_ephemeral_volume_comes_and_goes_with_its_pod() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     let source = "ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOncePod], resources: {requests: {storage: 1Gi}}}}}";
     cluster.apply(&pod("brief", source, "readOnly: false"));

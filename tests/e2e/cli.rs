@@ -5,7 +5,7 @@ use std::process::Command;
 use isopod_tests::command::{isopod, run};
 use isopod_tests::{Cluster, eventually};
 
-use super::kubectl::{HELLO, check_logs, deploy_hello, deploy_unruly, push_hello};
+use super::kubectl::{HELLO, check_logs, deploy_hello_here, deploy_unruly, push_hello};
 
 #[test]
 fn isopod_applies_shows_reads_and_deletes() {
@@ -36,7 +36,7 @@ fn isopod_applies_shows_reads_and_deletes() {
 
 #[test]
 fn isopod_prints_what_containers_write_and_follows_them() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     deploy_unruly(&cluster);
     check_logs(&cluster, |args| {
         let mut logs = Command::new(isopod());
@@ -47,7 +47,7 @@ fn isopod_prints_what_containers_write_and_follows_them() {
     cluster.kubectl(&["run", "second", "--image=registry.local/unruly:v1", "--labels=run=unruly"]).ok();
     cluster.await_ready("second");
     let both = eventually("the logs of both pods", || {
-        cluster.curl("unruly", "default", "/log");
+        cluster.get("unruly", "/log");
         let printed = cluster.isopod(&["logs", "-l", "run=unruly"]).ok();
         let has =
             |name: &str| printed.lines().any(|line| line.starts_with(name) && line.ends_with("to stdout"));
@@ -59,11 +59,11 @@ fn isopod_prints_what_containers_write_and_follows_them() {
 
 #[test]
 fn isopod_runs_an_artifact_with_a_service_in_front() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     push_hello(&cluster, "v1");
     let printed = cluster.isopod(&["run", "registry.local/hello:v1", "--port", "80", "--name", "web"]).ok();
     assert!(printed.contains("deployment/web is ready"), "{printed}");
-    let response = eventually("web answers", || match cluster.curl("web", "default", "/") {
+    let response = eventually("web answers", || match cluster.get("web", "/") {
         (200, body) => Ok(body),
         (status, body) => Err(format!("{status} {body}")),
     });
@@ -72,19 +72,19 @@ fn isopod_runs_an_artifact_with_a_service_in_front() {
 
 #[test]
 fn isopod_says_what_is_wrong_with_what_was_typed() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let error = cluster.isopod(&["get", "podz"]).err();
     assert!(error.contains("unknown resource type \"podz\""), "{error}");
     let error = cluster.isopod(&["push", "/absent.wasm", "registry.local/a:v1"]).err();
     assert!(error.contains("cannot read /absent.wasm"), "{error}");
     let error = cluster.isopod(&["push", "/absent.wasm", "docker.io/a"]).err();
     assert!(error.contains("registry.local/<name>:<tag>"), "{error}");
-    deploy_hello(&cluster);
+    deploy_hello_here(&cluster);
 }
 
 #[test]
 fn isopod_why_follows_a_deployment_down_to_what_is_wrong() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster
         .kubectl(&["create", "deployment", "web", "--image=registry.local/absent:v1", "--replicas=2"])
         .ok();

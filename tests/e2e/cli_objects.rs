@@ -188,7 +188,7 @@ fn isopod_get_prints_one_table_for_each_kind_and_what_can_be_applied_again() {
 
 #[test]
 fn isopod_get_watches_one_object_until_it_is_stopped() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.apply(&(config_map("watched", "") + &config_map("other", "")));
     let mut watch = isopod_command(&cluster, &["get", "cm", "watched", "--watch"]);
     let mut watch = Running(watch.stdout(Stdio::piped()).spawn().expect("it starts"));

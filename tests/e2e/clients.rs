@@ -23,21 +23,21 @@ fn names(cluster: &Cluster, more: &[&str]) -> Vec<String> {
 
 #[test]
 fn kubectl_deletes_collections() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     create_config_maps(&cluster, 30);
     cluster.kubectl(&["label", "configmap", "c001", "c002", "keep=yes"]).ok();
     let deleted = cluster.kubectl(&["delete", "configmaps", "-l", "made=here,keep!=yes"]).ok();
     assert_eq!(deleted.lines().count(), 28, "{deleted}");
     assert_eq!(names(&cluster, &[]), ["configmap/c001", "configmap/c002"]);
 
-    super::kubectl::deploy_hello(&cluster);
-    cluster.kubectl(&["delete", "deployments,services", "--all", "-n", "hello", "--timeout=60s"]).ok();
+    super::kubectl::deploy_hello_here(&cluster);
+    cluster.kubectl(&["delete", "deployments,services", "--all", "--timeout=60s"]).ok();
     eventually("the pods go with their owners", || {
-        let left = cluster.kubectl(&["get", "pods,rs,deploy,svc", "-n", "hello", "-o", "name"]).ok();
+        let left = cluster.kubectl(&["get", "pods,rs,deploy,svc", "-o", "name"]).ok();
         if left.is_empty() { Ok(()) } else { Err(left) }
     });
     // One DELETE of the collection itself, as client libraries send it.
-    let path = "/api/v1/namespaces/default/configmaps?labelSelector=made%3Dhere";
+    let path = &cluster.api_path("configmaps?labelSelector=made%3Dhere");
     let list: Value = serde_json::from_str(&cluster.curl_api(&["--request", "DELETE"], path)).expect("JSON");
     assert_eq!(list["kind"], "ConfigMapList", "{list}");
     assert_eq!(names(&cluster, &[]), Vec::<String>::new());
@@ -45,7 +45,7 @@ fn kubectl_deletes_collections() {
 
 #[test]
 fn lists_come_in_pages_of_one_moment() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     create_config_maps(&cluster, 25);
     let whole = names(&cluster, &[]);
     assert_eq!(whole.len(), 25);
@@ -54,7 +54,7 @@ fn lists_come_in_pages_of_one_moment() {
     }
 
     // Deletes and creates between two pages do not affect a list that is in progress.
-    let base = "/api/v1/namespaces/default/configmaps?labelSelector=made%3Dhere&limit=10";
+    let base = &cluster.api_path("configmaps?labelSelector=made%3Dhere&limit=10");
     let page = |token: &str| -> Value {
         serde_json::from_str(&cluster.curl_api(&[], &format!("{base}&continue={token}"))).expect("JSON")
     };
@@ -121,9 +121,9 @@ fn large_answers_are_compressed_for_those_who_ask() {
 
 #[test]
 fn a_watch_goes_on_where_the_last_one_ended() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     create_config_maps(&cluster, 3);
-    let path = "/api/v1/namespaces/default/configmaps?labelSelector=made%3Dhere";
+    let path = &cluster.api_path("configmaps?labelSelector=made%3Dhere");
     let list: Value = serde_json::from_str(&cluster.curl_api(&[], path)).expect("JSON");
     let version = list["metadata"]["resourceVersion"].as_str().expect("a list has one").to_owned();
     cluster.kubectl(&["label", "configmap", "c000", "a=1"]).ok();
@@ -172,9 +172,9 @@ fn a_watch_survives_a_restart_of_the_cluster() {
 
 #[test]
 fn a_streaming_list_sends_what_there_is_then_a_bookmark() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     create_config_maps(&cluster, 3);
-    let path = "/api/v1/namespaces/default/configmaps?labelSelector=made%3Dhere&watch=true&timeoutSeconds=1&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
+    let path = &cluster.api_path("configmaps?labelSelector=made%3Dhere&watch=true&timeoutSeconds=1&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan");
     let printed = cluster.curl_api(&[], path);
     let events: Vec<Value> = printed.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     let types: Vec<_> = events.iter().map(|event| event["type"].as_str().unwrap_or_default()).collect();
@@ -184,7 +184,7 @@ fn a_streaming_list_sends_what_there_is_then_a_bookmark() {
 
 #[test]
 fn kubectl_watches_events_and_explains_fields() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let mut watch = cluster.kubectl_command();
     watch.args(["events", "--watch", "--request-timeout=120s"]).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut watch = watch.spawn().expect("kubectl starts");
@@ -216,7 +216,7 @@ fn kubectl_watches_events_and_explains_fields() {
 
 #[test]
 fn finalizers_hold_an_object_until_they_are_gone() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: held, finalizers: [example.com/hold]}");
     cluster.kubectl(&["delete", "configmap", "held", "--wait=false"]).ok();
     assert_ne!(cluster.field("configmap/held", "{.metadata.deletionTimestamp}"), "");
@@ -228,22 +228,20 @@ fn finalizers_hold_an_object_until_they_are_gone() {
 
 #[test]
 fn what_an_owner_leaves_behind_is_collected_or_kept_as_asked() {
-    let cluster = Cluster::start();
-    super::kubectl::deploy_hello(&cluster);
-    cluster.kubectl(&["delete", "deployment", "hello", "-n", "hello", "--cascade=orphan"]).ok();
-    let replica_sets = cluster.kubectl(&["get", "rs", "-n", "hello", "-o", "name"]).ok();
+    let cluster = Cluster::shared();
+    super::kubectl::deploy_hello_here(&cluster);
+    cluster.kubectl(&["delete", "deployment", "hello", "--cascade=orphan"]).ok();
+    let replica_sets = cluster.kubectl(&["get", "rs", "-o", "name"]).ok();
     assert_eq!(replica_sets.lines().count(), 1, "{replica_sets}");
-    cluster
-        .kubectl(&["delete", "-n", "hello", replica_sets.trim(), "--cascade=foreground", "--timeout=60s"])
-        .ok();
-    assert_eq!(cluster.kubectl(&["get", "pods", "-n", "hello", "-o", "name"]).ok(), "");
+    cluster.kubectl(&["delete", replica_sets.trim(), "--cascade=foreground", "--timeout=60s"]).ok();
+    assert_eq!(cluster.kubectl(&["get", "pods", "-o", "name"]).ok(), "");
 }
 
 #[test]
 fn a_client_may_send_a_collection_of_requests_on_one_connection() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let identity = cluster.identity_file();
-    let urls = format!("{}/api/v1/namespaces/default/configmaps/[1-50]", cluster.banner_field("api"));
+    let urls = cluster.banner_field("api") + &cluster.api_path("configmaps/[1-50]");
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--insecure", "--max-time", "30", "--cert"]).arg(identity);
     curl.args(["--output", "/dev/null", "--write-out", "%{http_code} %{num_connects}\n", &urls]);

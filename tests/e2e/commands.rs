@@ -9,7 +9,7 @@ pub(crate) fn check(cluster: &Cluster, table: &[(&str, &str)]) {
         let (fails, line) = line.strip_prefix("! ").map_or((false, *line), |line| (true, line));
         let mut command = cluster.kubectl_command();
         // The editor for `kubectl edit`, which receives the file name as an argument.
-        command.env("KUBE_EDITOR", "sed -i s/green/blue/").current_dir(cluster.data_dir());
+        command.env("KUBE_EDITOR", "sed -i s/green/blue/").current_dir(cluster.scratch_dir());
         let outcome: Outcome = run(command.args(words(line)), "");
         let output = if fails { outcome.err() } else { outcome.ok() };
         assert!(output.contains(expected), "`kubectl {line}` does not say {expected:?}:\n{output}");
@@ -156,8 +156,8 @@ fn every_form_of_output_and_every_condition_to_wait_for_is_served() {
 /// Writes the files that the commands below refer to.
 fn write_manifests(cluster: &Cluster) {
     let write = |name: &str, text: &str| {
-        std::fs::create_dir_all(cluster.data_dir().join("k")).expect("a folder can be made");
-        std::fs::write(cluster.data_dir().join(name), text).expect("a file can be written");
+        std::fs::create_dir_all(cluster.scratch_dir().join("k")).expect("a folder can be made");
+        std::fs::write(cluster.scratch_dir().join(name), text).expect("a file can be written");
     };
     let map = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\ndata: {colour: green}\n";
     write("c.yaml", map);
@@ -245,7 +245,7 @@ fn every_way_to_change_an_object_changes_it() {
 #[test]
 fn names_are_completed_and_the_kubeconfig_takes_other_clusters() {
     check(
-        &Cluster::start(),
+        &Cluster::shared(),
         &[
             ("completion bash", "__start_kubectl"),
             // The calls that the completion script makes on Tab.

@@ -9,7 +9,7 @@ const TOOL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/tool/tool.wasm")
 /// A cluster with the `tool` guest, a command whose arguments select its behaviour.
 #[track_caller]
 fn cluster_with_tool() -> Cluster {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.isopod(&["push", TOOL, "registry.local/tool:v1"]).ok();
     cluster
 }
@@ -198,7 +198,7 @@ fn rolls_out_and_back(cluster: &Cluster, workload: &str) {
 
 #[test]
 fn a_stateful_set_gives_its_pods_names_that_stay_and_rolls_out_and_back() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     push_hello(&cluster, "v1");
     push_hello(&cluster, "v2");
     apply(&cluster, &set_of_hello("StatefulSet", &["serviceName: web", "replicas: 3"]));
@@ -217,7 +217,7 @@ fn a_stateful_set_gives_its_pods_names_that_stay_and_rolls_out_and_back() {
 
 #[test]
 fn a_daemon_set_has_a_pod_on_every_node_and_rolls_out_and_back() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     push_hello(&cluster, "v1");
     push_hello(&cluster, "v2");
     apply(&cluster, &set_of_hello("DaemonSet", &["minReadySeconds: 0"]));

@@ -128,7 +128,7 @@ fn kubectl_run_talks_to_the_containers_own_program() {
 
 #[test]
 fn kubectl_attaches_to_what_a_webassembly_command_reads() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("tool");
     let image = "--image=registry.local/tool:v1";
     let args = ["run", "reads", "-i", "--rm", "--restart=Never", image, "--", "stdin"];
@@ -153,7 +153,7 @@ spec:
 
 #[test]
 fn running_commands_needs_the_right_to_create_them() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::deploy_unruly(&cluster);
     cluster.apply(
         "
@@ -224,7 +224,7 @@ fn kubectl_debug_looks_at_a_node() {
 
 #[test]
 fn kubectl_debug_says_where_it_cannot_help() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::deploy_unruly(&cluster);
     let refused = cluster.kubectl(&["debug", "unruly", "--image=busybox"]).err();
     assert!(

@@ -83,7 +83,7 @@ fn a_privileged_port_is_forwarded_and_proxied_by_a_node_without_root() {
 
 #[test]
 fn kubectl_forwards_a_port_to_a_pod_and_to_a_service() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::deploy_unruly(&cluster);
     super::kubectl::push_hello(&cluster, "v1");
     cluster.kubectl(&["create", "deployment", "web", "--image=registry.local/hello:v1", "--port=80"]).ok();
@@ -107,21 +107,20 @@ fn kubectl_forwards_a_port_to_a_pod_and_to_a_service() {
 
 #[test]
 fn forwarding_to_a_port_where_nobody_listens_says_so() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::deploy_unruly(&cluster);
     let forward = Forward::start(&cluster, "pod/unruly", 81);
     let curl = forward.curl("/").wait_with_output().expect("curl ends");
     assert!(!curl.status.success(), "nobody listens");
     let errors = forward.end();
-    assert!(
-        errors.contains("error forwarding port 81 to pod default/unruly: Connection refused"),
-        "{errors}"
-    );
+    let expected =
+        format!("error forwarding port 81 to pod {}/unruly: Connection refused", cluster.namespace());
+    assert!(errors.contains(&expected), "{errors}");
 }
 
 #[test]
 fn forwarding_needs_the_right_to_create_it() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::deploy_unruly(&cluster);
     cluster.apply(
         "
@@ -139,6 +138,6 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: ann}]
     );
     let error = cluster.kubectl(&["port-forward", "pod/unruly", ":80", "--as=ann"]).err();
     assert!(error.contains("cannot create resource \"pods/portforward\""), "{error}");
-    let response = cluster.curl_api(&[], "/api/v1/namespaces/default/pods/unruly/portforward");
+    let response = cluster.curl_api(&[], &cluster.api_path("pods/unruly/portforward"));
     assert!(response.contains("Upgrade request required"), "{response}");
 }

@@ -8,7 +8,7 @@ use isopod_tests::{Cluster, Outcome, run};
 /// Runs helm against the cluster with `args`, and a time limit of its own.
 #[track_caller]
 pub(crate) fn helm(cluster: &Cluster, args: &[&str]) -> Outcome {
-    let home = cluster.data_dir().join("helm");
+    let home = cluster.scratch_dir().join("helm");
     let mut command = Command::new(tool("helm"));
     command.env("KUBECONFIG", cluster.banner_field("kubeconfig"));
     for (name, directory) in
@@ -30,7 +30,7 @@ fn managers(cluster: &Cluster, object: &str) -> String {
 
 #[test]
 fn a_release_is_installed_upgraded_rolled_back_and_uninstalled() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::push_hello(&cluster, "v1");
     cluster.push_guest("tool");
     let web = chart("web");
@@ -67,7 +67,7 @@ fn a_release_is_installed_upgraded_rolled_back_and_uninstalled() {
 
 #[test]
 fn an_upgrade_that_does_not_come_up_is_rolled_back() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::push_hello(&cluster, "v1");
     let web = chart("web");
     helm(&cluster, &["install", "site", &web, "--wait", "--timeout=90s"]).ok();
@@ -86,7 +86,7 @@ fn an_upgrade_that_does_not_come_up_is_rolled_back() {
 
 #[test]
 fn hooks_run_in_their_order_and_a_failed_one_stops_the_release() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("tool");
     let hooks = chart("hooks");
     helm(&cluster, &["install", "app", &hooks, "--timeout=60s"]).ok();
@@ -123,7 +123,7 @@ fn a_chart_brings_its_dependencies() {
 
 #[test]
 fn what_another_manager_owns_stops_an_upgrade_until_it_is_forced() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::push_hello(&cluster, "v1");
     let web = chart("web");
     helm(&cluster, &["install", "site", &web, "--wait", "--timeout=90s"]).ok();

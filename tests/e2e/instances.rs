@@ -21,7 +21,7 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8080}}]}}
 
 #[test]
 fn instances_and_configuration_follow_the_annotations_of_the_pod() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     let refused =
         cluster.kubectl_with(&["apply", "-f", "-"], &pod("bad", "isopod.dev/instance-requests: many"));
@@ -35,12 +35,12 @@ fn instances_and_configuration_follow_the_annotations_of_the_pod() {
         if reason.contains("configmap \"settings\" not found") { Ok(()) } else { Err(reason) }
     });
     cluster.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\ndata: {color: green}\n");
-    let body = eventually("the pod answers", || match cluster.curl("kept", "default", "/config?color") {
+    let body = eventually("the pod answers", || match cluster.get("kept", "/config?color") {
         (200, body) => Ok(body),
         (status, body) => Err(format!("{status} {body}")),
     });
     assert_eq!(body, "[(\"color\", \"green\")] Ok(Some(\"green\"))\n");
-    eventually("an instance answers again", || match cluster.curl("kept", "default", "/count") {
+    eventually("an instance answers again", || match cluster.get("kept", "/count") {
         (200, count) if count != "0\n" => Ok(()),
         other => Err(format!("{other:?}")),
     });

@@ -16,6 +16,16 @@ pub(crate) fn deploy_hello(cluster: &Cluster) {
     cluster.kubectl(&["rollout", "status", "-n", "hello", "deployment/hello", "--timeout=60s"]).ok();
 }
 
+/// As [`deploy_hello`], in the test's namespace instead of the sample's.
+#[track_caller]
+pub(crate) fn deploy_hello_here(cluster: &Cluster) {
+    push_hello(cluster, "v1");
+    let manifest = std::fs::read_to_string(format!("{HELLO}/hello.yaml")).expect("the sample has a manifest");
+    let (_namespace, objects) = manifest.split_once("---\n").expect("the Namespace comes first");
+    cluster.apply(&objects.replace("  namespace: hello\n", ""));
+    cluster.kubectl(&["rollout", "status", "deployment/hello", "--timeout=60s"]).ok();
+}
+
 /// Stores the hello component under a tag.
 #[track_caller]
 pub(crate) fn push_hello(cluster: &Cluster, tag: &str) {
@@ -62,7 +72,7 @@ fn kubectl_applies_a_deployment_and_its_service_answers() {
 
 #[test]
 fn kubectl_learns_the_version_and_the_kinds() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let version = cluster.kubectl(&["version"]).ok();
     assert_has(&version, &["Server Version: v1.36"]);
     let kinds = cluster.kubectl(&["api-resources"]).ok();
@@ -168,8 +178,8 @@ fn kubectl_gets_and_describes_with_tables_made_by_the_server() {
 
 #[test]
 fn kubectl_describes_the_events_of_a_pod_in_their_order() {
-    let cluster = Cluster::start();
-    deploy_hello(&cluster);
+    let cluster = Cluster::shared();
+    deploy_hello_here(&cluster);
     for pod in ["a", "b", "c"] {
         cluster.kubectl(&["run", pod, "--image=registry.local/hello:v1"]).ok();
         let reasons = ["Scheduled", "Pulled", "Created", "Started"];
@@ -185,10 +195,10 @@ fn kubectl_describes_the_events_of_a_pod_in_their_order() {
 
 #[test]
 fn kubectl_scales_updates_and_rolls_back_a_deployment() {
-    let cluster = Cluster::start();
-    deploy_hello(&cluster);
+    let cluster = Cluster::shared();
+    deploy_hello_here(&cluster);
     push_hello(&cluster, "v2");
-    let hello = ["-n", "hello", "deployment/hello"];
+    let hello = ["deployment/hello"];
     let with = |front: &[&str], back: &[&str]| -> String {
         let args: Vec<&str> = front.iter().chain(&hello).chain(back).copied().collect();
         cluster.kubectl(&args).ok()
@@ -222,7 +232,7 @@ fn kubectl_scales_updates_and_rolls_back_a_deployment() {
 
 #[test]
 fn kubectl_labels_patches_and_deletes() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.kubectl(&["create", "configmap", "c", "--from-literal=a=1"]).ok();
     assert_has(&cluster.kubectl(&["label", "configmap", "c", "tier=web"]).ok(), &["labeled"]);
     assert_has(&cluster.kubectl(&["annotate", "configmap", "c", "note=x"]).ok(), &["annotated"]);
@@ -318,7 +328,7 @@ fn kubectl_watches_changes_as_they_happen() {
 
 #[test]
 fn kubectl_reads_and_follows_logs() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     deploy_unruly(&cluster);
     check_logs(&cluster, |args| {
         let mut logs = cluster.kubectl_command();
@@ -342,7 +352,7 @@ fn kubectl_reads_and_follows_logs() {
 /// Checks that the output of requests to [`deploy_unruly`]'s pod appears in `logs`, and is streamed with `-f`.
 #[track_caller]
 pub(crate) fn check_logs(cluster: &Cluster, logs: impl Fn(&[&str]) -> Command) {
-    let ask = || match cluster.curl("unruly", "default", "/log") {
+    let ask = || match cluster.get("unruly", "/log") {
         (200, _) => Ok(()),
         (status, body) => Err(format!("{status} {body}")),
     };

@@ -54,7 +54,7 @@ fn kubectl_reads_the_part_of_a_log_that_it_asks_for() {
 
 #[test]
 fn the_previous_log_of_a_container_that_waits_is_that_of_its_last_crash() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("tool");
     // With its namespace and UID, this exceeds the length limit of a directory name.
     let name = &"long".repeat(60);

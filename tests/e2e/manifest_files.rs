@@ -186,7 +186,7 @@ fn json_differences(actual: &Value, expected: &Value, path: &str) -> Vec<String>
 
 #[test]
 fn apply_continues_after_a_bad_object_and_get_prints_escapes_as_text() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let file = tempfile::NamedTempFile::new().unwrap();
     let manifest = r#"
 {apiVersion: v1, kind: ConfigMap, metadata: {name: Invalid}}
@@ -196,7 +196,7 @@ fn apply_continues_after_a_bad_object_and_get_prints_escapes_as_text() {
 {apiVersion: v1, kind: Event, metadata: {name: e}, involvedObject: {kind: Pod, name: p, namespace: default},
  message: "a\e[2J\u009b\nforged"}
 "#;
-    std::fs::write(&file, manifest).unwrap();
+    std::fs::write(&file, manifest.replace("default", cluster.namespace())).unwrap();
     let outcome = cluster.isopod(&["apply", "-f", file.path().to_str().unwrap()]);
     assert_eq!((outcome.success, outcome.stdout.as_str()), (false, "event/e created\n"));
     for part in ["document 1", "document 2: metadata.name must be set", "2 of 3 objects were not applied"] {

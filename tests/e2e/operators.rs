@@ -208,7 +208,7 @@ fn reflectors_hold_what_there_is_however_they_begin() {
 
 #[test]
 fn applying_a_field_of_another_manager_reports_its_owner() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let runtime = Runtime::new().expect("a runtime can be made");
     runtime.block_on(async {
         let client = client(cluster.banner_field("kubeconfig").as_ref()).await;

@@ -47,7 +47,7 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80}}]}}
 
 #[test]
 fn a_pod_reaches_the_hosts_that_its_annotation_names() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     let at = host();
     apply_client(&cluster, "granted", &format!("isopod.dev/egress: '{at}'"));
@@ -67,7 +67,7 @@ fn a_pod_reaches_the_hosts_that_its_annotation_names() {
 
 #[test]
 fn a_name_leads_to_the_machines_localhost_where_a_rule_names_it() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     let port = host_at("127.0.0.1:0").port();
     let at = format!("host.isopod.internal:{port}");

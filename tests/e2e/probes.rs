@@ -54,13 +54,13 @@ const ENDPOINTS: &str = "{.subsets[*].addresses[*].targetRef.name}";
 
 #[test]
 fn a_readiness_probe_decides_whether_a_pod_gets_requests() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let probe = "    readinessProbe: {httpGet: {path: '/read?/state/ready', port: web}, periodSeconds: 1, failureThreshold: 1}";
     serve(&cluster, "gate", "other", probe);
     cluster.await_event("gate", "Unhealthy: Readiness probe failed: HTTP probe failed with statuscode: 503");
     assert_eq!(cluster.field("pod/gate", READY), "False");
     assert_eq!(cluster.field("endpoints/gate", ENDPOINTS), "");
-    assert_eq!(cluster.curl("gate", "default", "/").0, 503);
+    assert_eq!(cluster.get("gate", "/").0, 503);
 
     request_pod(&cluster, "gate", "/write?/state/ready");
     cluster.await_ready("gate");
@@ -70,7 +70,7 @@ fn a_readiness_probe_decides_whether_a_pod_gets_requests() {
     request_pod(&cluster, "gate", "/remove?/state/ready");
     cluster.await_field("pod/gate", READY, "False");
     cluster.await_field("endpoints/gate", ENDPOINTS, "");
-    eventually("the Service has nobody to ask", || match cluster.curl("gate", "default", "/") {
+    eventually("the Service has nobody to ask", || match cluster.get("gate", "/") {
         (503, _) => Ok(()),
         (status, body) => Err(format!("{status} {body}")),
     });
@@ -79,7 +79,7 @@ fn a_readiness_probe_decides_whether_a_pod_gets_requests() {
 
 #[test]
 fn a_readiness_gate_holds_a_pod_back_until_somebody_opens_it() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     cluster.apply(
         "
@@ -112,7 +112,7 @@ spec: {selector: {app: gated}, ports: [{port: 80}]}
 
 #[test]
 fn a_liveness_probe_that_fails_restarts_the_container() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let probe = "    livenessProbe: {httpGet: {path: '/read?/state/alive', port: 8080}, periodSeconds: 1, failureThreshold: 6}";
     serve(&cluster, "live", "alive", probe);
     cluster.await_ready("live");
@@ -132,7 +132,7 @@ fn a_liveness_probe_that_fails_restarts_the_container() {
 
 #[test]
 fn tcp_probes_ask_whether_a_port_is_open() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let probes = |port: &str| {
         format!(
             "    livenessProbe: {{tcpSocket: {{port: web}}, periodSeconds: 1}}\n    readinessProbe: {{tcpSocket: {{port: {port}}}, periodSeconds: 1}}"
@@ -203,7 +203,7 @@ fn grpc_probes_ask_a_grpc_server_how_it_is() {
 
 #[test]
 fn a_startup_probe_holds_the_others_back() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let probes = "    startupProbe: {httpGet: {path: '/read?/state/started', port: web}, periodSeconds: 1, failureThreshold: 600}
     livenessProbe: {httpGet: {path: '/read?/state/started', port: web}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 1}
     readinessProbe: {httpGet: {path: '/', port: web}, periodSeconds: 1}";
@@ -223,7 +223,7 @@ fn a_startup_probe_holds_the_others_back() {
 
 #[test]
 fn hooks_are_called_after_the_start_and_before_the_stop() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     let host = tempfile::tempdir().expect("a temporary folder");
     cluster.apply(&format!(
@@ -254,7 +254,7 @@ spec:
 
 #[test]
 fn a_hook_or_probe_that_cannot_run_here_says_so() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let hook = "    lifecycle: {preStop: {exec: {command: [sh]}}}\n    readinessProbe: {exec: {command: [sh]}, periodSeconds: 1}";
     serve(&cluster, "exec", "any", hook);
     cluster.await_event("exec", "exec probes are not available for WebAssembly containers");
@@ -295,12 +295,12 @@ spec:
 
 #[test]
 fn a_request_beyond_the_memory_limit_fails_alone_and_is_reported() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     serve(&cluster, "hungry", "any", "    resources: {limits: {memory: 16Mi}}");
     cluster.await_ready("hungry");
     cluster.await_response("hungry", "/");
-    assert_eq!(cluster.curl("hungry", "default", "/hog").0, 500);
-    assert_eq!(cluster.curl("hungry", "default", "/").0, 200);
+    assert_eq!(cluster.get("hungry", "/hog").0, 500);
+    assert_eq!(cluster.get("hungry", "/").0, 200);
     cluster.await_event(
         "hungry",
         "OOMKilled: A request failed because it exceeded the container's memory limit",

@@ -13,32 +13,32 @@ fn get(cluster: &Cluster, accept: &str, path: &str) -> (u16, String) {
 
 #[test]
 fn answers_are_yaml_for_who_asks_for_it() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster
         .kubectl(&["create", "configmap", "a", "--from-literal=text=one\ntwo", "--from-literal=no=yes"])
         .ok();
     let yaml = |path: &str| get(&cluster, "application/yaml", path);
 
     // As kubectl reads it, it is the same object.
-    let (code, object) = yaml("/api/v1/namespaces/default/configmaps/a");
+    let (code, object) = yaml(&cluster.api_path("configmaps/a"));
     assert_eq!(code, 200, "{object}");
     assert!(object.starts_with("apiVersion: v1\ndata:\n"), "{object}");
     let replaced = cluster.kubectl_with(&["replace", "-f", "-"], &object).ok();
     assert!(replaced.contains("configmap/a replaced"), "{replaced}");
     assert_eq!(cluster.field("configmap/a", "{.data.text} {.data.no}"), "one\ntwo yes");
 
-    let (code, list) = yaml("/api/v1/namespaces/default/configmaps?limit=1");
+    let (code, list) = yaml(&cluster.api_path("configmaps?limit=1"));
     assert!(
         code == 200 && list.contains("\nitems:\n- ") && list.contains("\nkind: ConfigMapList\n"),
         "{list}"
     );
-    let (code, missing) = yaml("/api/v1/namespaces/default/configmaps/absent");
+    let (code, missing) = yaml(&cluster.api_path("configmaps/absent"));
     assert!(code == 404 && missing.contains("\nmessage: configmaps \"absent\" not found\n"), "{missing}");
     let (code, groups) = yaml("/apis");
     assert!(code == 200 && groups.contains("kind: APIGroupList\n"), "{groups}");
 
     // curl gets pretty-printed JSON.
-    let (_, shown) = get(&cluster, "*/*", "/api/v1/namespaces/default/configmaps/a");
+    let (_, shown) = get(&cluster, "*/*", &cluster.api_path("configmaps/a"));
     assert!(shown.contains("\n  \"kind\": \"ConfigMap\",\n") && !shown.contains('\t'), "{shown}");
 
     // Watches and Tables are not available as YAML.

@@ -8,40 +8,36 @@ use isopod_tests::command::Running;
 use isopod_tests::dockerd::Dockerd;
 use isopod_tests::{Cluster, run};
 
-const IN_DEFAULT: &str = "/api/v1/namespaces/default";
-
 #[test]
 fn pods_and_services_answer_through_the_api() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
+    let root = cluster.api_path("");
     super::kubectl::deploy_unruly(&cluster);
-    let get = |path: &str| cluster.kubectl(&["get", "--raw", &format!("{IN_DEFAULT}/{path}")]);
+    let get = |path: &str| cluster.kubectl(&["get", "--raw", &format!("{root}{path}")]);
     for name in
         ["pods/unruly", "pods/unruly:80", "services/unruly", "services/unruly:80", "services/http:unruly:"]
     {
         let received = get(&format!("{name}/proxy/request?a=b%2Fc&d=e")).ok();
         assert!(received.contains(" /request?a=b%2Fc&d=e\n"), "{name}: {received}");
-        assert!(
-            received.contains(&format!("x-forwarded-uri: {IN_DEFAULT}/{name}/proxy/request")),
-            "{received}"
-        );
+        assert!(received.contains(&format!("x-forwarded-uri: {root}{name}/proxy/request")), "{received}");
     }
-    let large = cluster.curl_api(&[], &format!("{IN_DEFAULT}/pods/unruly/proxy/large?5000000"));
+    let large = cluster.curl_api(&[], &format!("{root}pods/unruly/proxy/large?5000000"));
     assert_eq!(large.len(), 5_000_000);
 
     // Every method is proxied with its body, even one above the size limit for objects.
-    let sent = cluster.data_dir().join("sent");
+    let sent = cluster.scratch_dir().join("sent");
     std::fs::write(&sent, vec![b'y'; 5_000_000]).expect("a file can be written");
     let body = format!("@{}", sent.display());
     for method in ["POST", "PUT", "PATCH", "DELETE"] {
         let args = ["-X", method, "--data-binary", &body, "-w", " %{http_code}"];
-        let echoed = cluster.curl_api(&args, &format!("{IN_DEFAULT}/services/unruly/proxy/echo"));
+        let echoed = cluster.curl_api(&args, &format!("{root}services/unruly/proxy/echo"));
         assert!(echoed.len() == 5_000_004 && echoed.ends_with("yy 200"), "{method}: {} bytes", echoed.len());
     }
 
     // The root needs a trailing slash, or a page's relative links would break.
-    let moved = cluster.curl_api(&["-i"], &format!("{IN_DEFAULT}/services/unruly/proxy?a=b"));
+    let moved = cluster.curl_api(&["-i"], &format!("{root}services/unruly/proxy?a=b"));
     assert!(moved.contains(" 301"), "{moved}");
-    assert!(moved.contains(&format!("location: {IN_DEFAULT}/services/unruly/proxy/?a=b")), "{moved}");
+    assert!(moved.contains(&format!("location: {root}services/unruly/proxy/?a=b")), "{moved}");
 
     cluster.kubectl(&["create", "service", "clusterip", "empty", "--tcp=80"]).ok();
     for (path, words) in [
@@ -58,7 +54,8 @@ fn pods_and_services_answer_through_the_api() {
 
 #[test]
 fn pods_do_not_see_the_callers_identity_and_permissions_apply_by_verb() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
+    let root = cluster.api_path("");
     super::kubectl::deploy_unruly(&cluster);
     cluster.apply(
         "
@@ -71,7 +68,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: {name: reads}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: reads}
-subjects: [{kind: ServiceAccount, name: default, namespace: default}]
+subjects: [{kind: ServiceAccount, name: default}]
 ",
     );
     let token = cluster.kubectl(&["create", "token", "default"]).ok();
@@ -79,7 +76,7 @@ subjects: [{kind: ServiceAccount, name: default, namespace: default}]
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--insecure", "--max-time", "30", "--oauth2-bearer", token.trim()]);
         curl.args(["-H", "X-Remote-User: eve", "-H", "X-Own: kept"]).args(args);
-        run(curl.arg(format!("{}{IN_DEFAULT}/{path}", cluster.banner_field("api"))), "").ok()
+        run(curl.arg(format!("{}{root}{path}", cluster.banner_field("api"))), "").ok()
     };
     let received = ask(&[], "pods/unruly/proxy/request").to_lowercase();
     assert!(received.contains("x-own: kept"), "{received}");
@@ -120,7 +117,7 @@ fn a_connection_that_a_pod_takes_over_is_handed_through() {
     let mut client =
         TcpStream::connect(line.trim().rsplit(' ').next().unwrap_or_default()).expect("it listens");
     let ask = format!(
-        "GET {IN_DEFAULT}/pods/talker:7000/proxy/talk HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n"
+        "GET /api/v1/namespaces/default/pods/talker:7000/proxy/talk HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n"
     );
     client.write_all(ask.as_bytes()).expect("it is taken");
     let mut response = BufReader::new(client.try_clone().expect("a second handle"));

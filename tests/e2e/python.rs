@@ -36,7 +36,7 @@ fn watches_begin_end_and_select_as_scripts_expect() {
 
 #[test]
 fn watches_and_logs_come_over_web_sockets_with_a_token_among_the_protocols() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("tool");
     script(&cluster, "sockets");
 }

@@ -89,23 +89,33 @@ fn with_token(cluster: &Cluster, token: &str, args: &[&str]) -> Result<String, S
     let authority = authority.to_str().expect("a plain path");
     let mut command = cluster.kubectl_command();
     command.env("KUBECONFIG", "/dev/null").args(["--server", &cluster.banner_field("api")]);
-    command.args(["--certificate-authority", authority, "--token", token]).args(args);
+    command
+        .args(["--certificate-authority", authority, "--token", token, "--namespace", cluster.namespace()])
+        .args(args);
     let outcome = isopod_tests::run(&mut command, "");
     if outcome.success { Ok(outcome.stdout) } else { Err(outcome.stderr) }
 }
 
 #[test]
 fn a_service_account_comes_in_with_a_token_until_it_is_deleted() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
+    let namespace = cluster.namespace();
+    let user = format!("system:serviceaccount:{namespace}:robot");
     cluster.kubectl(&["create", "serviceaccount", "robot"]).ok();
     let token = cluster.kubectl(&["create", "token", "robot", "--duration=10m"]).ok();
     let token = token.trim();
     let whoami = with_token(&cluster, token, &["auth", "whoami"]).expect("answered");
-    assert_has(&whoami, &["system:serviceaccount:default:robot", "system:serviceaccounts:default"]);
+    assert_has(&whoami, &[&user, &format!("system:serviceaccounts:{namespace}")]);
     let refused = with_token(&cluster, token, &["get", "pods"]).expect_err("no rights yet");
-    assert_has(&refused, &[r#"User "system:serviceaccount:default:robot" cannot list resource "pods""#]);
+    assert_has(&refused, &[&format!(r#"User "{user}" cannot list resource "pods""#)]);
     cluster
-        .kubectl(&["create", "rolebinding", "robot", "--clusterrole=view", "--serviceaccount=default:robot"])
+        .kubectl(&[
+            "create",
+            "rolebinding",
+            "robot",
+            "--clusterrole=view",
+            &format!("--serviceaccount={namespace}:robot"),
+        ])
         .ok();
     eventually("the robot may look", || with_token(&cluster, token, &["get", "pods"]));
     assert_has(
@@ -125,7 +135,7 @@ fn a_service_account_comes_in_with_a_token_until_it_is_deleted() {
 #[test]
 fn a_pod_finds_its_token_the_authority_and_its_namespace() {
     const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     cluster.kubectl(&["create", "serviceaccount", "robot"]).ok();
     for (name, automount) in [("open", true), ("closed", false)] {
@@ -149,15 +159,18 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80}}]}}
         cluster.await_response(name, "/");
     }
     assert_eq!(cluster.await_response("open", &format!("/list?{DIRECTORY}")), "ca.crt namespace token\n");
-    assert_eq!(cluster.await_response("open", &format!("/read?{DIRECTORY}/namespace")), "default");
+    assert_eq!(cluster.await_response("open", &format!("/read?{DIRECTORY}/namespace")), cluster.namespace());
     let authority =
         std::fs::read_to_string(cluster.data_dir().join("pki/ca.crt")).expect("the authority's file");
     assert_eq!(cluster.await_response("open", &format!("/read?{DIRECTORY}/ca.crt")), authority);
-    assert_ne!(cluster.curl("closed", "default", &format!("/list?{DIRECTORY}")).0, 200);
+    assert_ne!(cluster.get("closed", &format!("/list?{DIRECTORY}")).0, 200);
 
     let token = cluster.await_response("open", &format!("/read?{DIRECTORY}/token"));
     let whoami = with_token(&cluster, token.trim(), &["auth", "whoami"]).expect("answered");
-    assert_has(&whoami, &["system:serviceaccount:default:robot", "pod-name", "open"]);
+    assert_has(
+        &whoami,
+        &[&format!("system:serviceaccount:{}:robot", cluster.namespace()), "pod-name", "open"],
+    );
     cluster.kubectl(&["delete", "pod", "open", "--timeout=60s"]).ok();
     let refused = with_token(&cluster, token.trim(), &["get", "pods"]).expect_err("the pod is gone");
     assert_has(&refused, &["Unauthorized"]);

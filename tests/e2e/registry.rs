@@ -59,7 +59,8 @@ fn config_of(cluster: &Cluster, repository: &str) -> Value {
 
 #[test]
 fn an_artifact_pushed_by_another_tool_runs() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
+    let repository = cluster.repository("mine");
     let directory = tempfile::tempdir().expect("a temporary folder");
     let config = directory.path().join("config");
     std::fs::write(&config, "{}").expect("written");
@@ -73,7 +74,7 @@ fn an_artifact_pushed_by_another_tool_runs() {
     // Starts a blob upload session.
     let upload = || {
         let post = ["--request", "POST", "--dump-header", "-"];
-        let headers = cluster.curl_api(&post, "/v2/mine/blobs/uploads/");
+        let headers = cluster.curl_api(&post, &format!("/v2/{repository}/blobs/uploads/"));
         let mut fields = headers.lines().filter_map(|line| line.split_once(": "));
         let location = fields.find(|(name, _)| name.eq_ignore_ascii_case("location"));
         let (_, location) = location.unwrap_or_else(|| panic!("no location in {headers}"));
@@ -101,19 +102,9 @@ fn an_artifact_pushed_by_another_tool_runs() {
         "--data",
         &data,
     ];
-    assert_eq!(status(&put, "/v2/mine/manifests/latest"), "201");
-    cluster
-        .kubectl(&[
-            "run",
-            "mine",
-            "--image=registry.local/mine",
-            "--restart=Never",
-            "--",
-            "args",
-            "it",
-            "runs",
-        ])
-        .ok();
+    assert_eq!(status(&put, &format!("/v2/{repository}/manifests/latest")), "201");
+    let image = format!("--image=registry.local/{repository}");
+    cluster.kubectl(&["run", "mine", &image, "--restart=Never", "--", "args", "it", "runs"]).ok();
     cluster.await_field("pod/mine", "{.status.phase}", "Succeeded");
     assert!(cluster.kubectl(&["logs", "mine"]).ok().contains("\"it\", \"runs\""));
 }

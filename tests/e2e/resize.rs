@@ -97,7 +97,7 @@ fn a_docker_container_is_resized_in_place_and_bound_by_its_pods_limit() {
 
 #[test]
 fn a_containers_own_policy_and_rules_decide_its_restarts() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("tool");
     let container = |name: &str, args: &str, more: &str| {
         format!("{{name: {name}, image: registry.local/tool:v1, args: [{args}], {more}}}")

@@ -67,7 +67,7 @@ fn run_deploys_a_file_by_digest_and_a_tag_that_was_pushed_again() {
 
 #[test]
 fn run_has_flags_for_volumes_egress_annotations_and_variables() {
-    let (cluster, site) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let (cluster, site) = (Cluster::shared(), tempfile::tempdir().unwrap());
     fs::write(site.path().join("page"), "static").unwrap();
     let (unruly, site) =
         (guest("unruly").display().to_string(), format!("{}:/site:ro", site.path().display()));
@@ -180,7 +180,7 @@ impl Background {
 #[test]
 fn watch_redeploys_and_follows_logs_and_a_failed_build_keeps_the_old_version() {
     const IDLE: &str = "watching for changes";
-    let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let (cluster, directory) = (Cluster::shared(), tempfile::tempdir().unwrap());
     let project = directory.path().join("My App");
     fs::create_dir(&project).unwrap();
     fs::write(project.join("isopod.toml"), "[build]\ncommand = 'sh -e build.sh'\noutput = 'app.wasm'")

@@ -25,7 +25,7 @@ fn push(cluster: &Cluster, directory: &Path, name: &str, process: &Value, layers
         let (data, header) = (format!("@{}", file.display()), format!("content-type: {media_type}"));
         let options =
             ["--request", method, "--header", &header, "--data-binary", &data, "--write-out", "%{http_code}"];
-        assert_eq!(cluster.curl_api(&options, &format!("/v2/{name}/{path}")), "201");
+        assert_eq!(cluster.curl_api(&options, &format!("/v2/{}/{path}", cluster.repository(name))), "201");
     };
     let blob = |media_type: &str, file: &Path| {
         send("POST", "application/octet-stream", file, &format!("blobs/uploads/?digest={}", sha256(file)));
@@ -56,7 +56,7 @@ fn exits(directory: &Path, code: u8) {
 
 #[test]
 fn an_image_keeps_its_layers_files_environment_and_ports() {
-    let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let (cluster, directory) = (Cluster::shared(), tempfile::tempdir().unwrap());
     let directory = directory.path();
     (1..=3).for_each(|code| exits(directory, code));
     fs::copy(guest("spin2023"), directory.join("serve.wasm")).unwrap();
@@ -71,15 +71,15 @@ fn an_image_keeps_its_layers_files_environment_and_ports() {
     push(&cluster, directory, "layer", &process, &[("application/wasm", directory.join("1.wasm"))]);
 
     let start = |name: &str, image: &str, line: &[&str]| {
-        let image = format!("--image=registry.local/{image}:v1");
+        let image = format!("--image=registry.local/{}:v1", cluster.repository(image));
         cluster.kubectl(&[&["run", name, &image, "--restart=Never"], line].concat()).ok();
     };
     start("web", "app", &[]);
     cluster.kubectl(&["expose", "pod", "web", "--port=80", "--target-port=8080"]).ok();
     assert_eq!(cluster.await_response("web", "/?file=/text"), "new\n");
     assert_eq!(cluster.await_response("web", "/?env=FROM"), "image");
-    assert!(cluster.curl("web", "default", "/?file=/deleted").1.contains("NotFound"));
-    assert!(cluster.curl("web", "default", "/?write=/text").1.contains("PermissionDenied"));
+    assert!(cluster.get("web", "/?file=/deleted").1.contains("NotFound"));
+    assert!(cluster.get("web", "/?write=/text").1.contains("PermissionDenied"));
 
     for (name, image, line, code) in [
         ("replaced", "app", &["--command", "--", "/a.wasm"][..], "21"),

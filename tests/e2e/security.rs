@@ -7,7 +7,7 @@ use isopod_tests::command::run;
 
 #[test]
 fn without_an_identity_only_health_and_version_answer() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let ask = |path: &str| {
         let url = format!("{}{path}", cluster.banner_field("api"));
         let curl = ["--silent", "--insecure", "--max-time", "30", "--write-out", "\n%{http_code}", &url];
@@ -28,7 +28,7 @@ fn without_an_identity_only_health_and_version_answer() {
         let response = ask(path);
         assert!(response.ends_with("\n403") || response.ends_with("\n401"), "{path}: {response}");
     }
-    let denied = ask("/api/v1/namespaces/default/pods");
+    let denied = ask(&cluster.api_path("pods"));
     assert!(
         denied.contains("pods is forbidden: User \\\"system:anonymous\\\" cannot list resource \\\"pods\\\""),
         "{denied}"
@@ -100,7 +100,7 @@ fn a_join_token_does_not_take_the_place_of_a_node_of_dev() {
 
 #[test]
 fn the_proxy_of_a_pod_reaches_no_program_of_the_machine() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     let pod = |name: &str, port: u16| {
         cluster.kubectl(&["run", name, "--image=registry.local/unruly:v1", &format!("--port={port}")]).ok();
@@ -114,7 +114,7 @@ fn the_proxy_of_a_pod_reaches_no_program_of_the_machine() {
         cluster.kubectl(&[
             "get",
             "--raw",
-            &format!("/api/v1/namespaces/default/pods/web:{port}/proxy/"),
+            &cluster.api_path(&format!("pods/web:{port}/proxy/")),
             "--request-timeout=20s",
         ])
     };

@@ -19,7 +19,7 @@ fn workload(kind: &str) -> String {
 
 #[test]
 fn workloads_with_histories_of_their_own_are_rolled_out_and_back() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     push_hello(&cluster, "v1");
     push_hello(&cluster, "v2");
     cluster.apply(&[workload("StatefulSet"), workload("DaemonSet")].join("---\n"));
@@ -46,7 +46,7 @@ fn workloads_with_histories_of_their_own_are_rolled_out_and_back() {
 
 /// A certificate signing request for the user jane, and her key.
 fn certificate_request(cluster: &Cluster) -> String {
-    let directory = cluster.data_dir();
+    let directory = cluster.scratch_dir();
     let mut openssl = Command::new("openssl");
     openssl.current_dir(directory).args([
         "req",
@@ -75,7 +75,7 @@ fn people_and_machines_get_credentials() {
             none if none.is_empty() => Err("not yet".to_owned()),
             encoded => Ok(run(Command::new("base64").arg("-d"), &encoded).ok()),
         });
-    std::fs::write(cluster.data_dir().join("jane.crt"), certificate).expect("a file can be written");
+    std::fs::write(cluster.scratch_dir().join("jane.crt"), certificate).expect("a file can be written");
     check(
         &cluster,
         &[
@@ -121,8 +121,8 @@ fn what_is_left_of_kubectl_works_too() {
     let cluster = Cluster::start();
     push_hello(&cluster, "v1");
     let write = |name: &str, text: &str| {
-        std::fs::create_dir_all(cluster.data_dir().join("set")).expect("a folder can be made");
-        std::fs::write(cluster.data_dir().join(name), text).expect("a file can be written");
+        std::fs::create_dir_all(cluster.scratch_dir().join("set")).expect("a folder can be made");
+        std::fs::write(cluster.scratch_dir().join(name), text).expect("a file can be written");
     };
     let map = |name: &str, value: &str| {
         format!(
@@ -134,7 +134,7 @@ fn what_is_left_of_kubectl_works_too() {
     write("other.yaml", &map("a", "two"));
     write("patch.yaml", "data: {k: three}");
     check(&cluster, &[("apply -f set", "configmap/b created")]);
-    std::fs::remove_file(cluster.data_dir().join("set/b.yaml")).expect("it was written");
+    std::fs::remove_file(cluster.scratch_dir().join("set/b.yaml")).expect("it was written");
     check(
         &cluster,
         &[

@@ -186,14 +186,14 @@ fn the_world_outside_is_closed_to_components() {
 
 #[test]
 fn trailers_of_a_component_reach_a_client() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::deploy_unruly(&cluster);
     cluster.await_response("unruly", "/");
     // Over HTTP/2, as gRPC does. curl prints trailers together with the headers.
     let url = format!("{}/trailers", cluster.banner_field("ingress"));
     let mut curl = Command::new("curl");
     curl.args(["--http2-prior-knowledge", "--silent", "--max-time", "30", "--dump-header", "-"]);
-    curl.args(["--header", "Host: unruly.default.localhost", "--header", "TE: trailers"]);
+    curl.args(["--header", &cluster.host_header("unruly"), "--header", "TE: trailers"]);
     let response = run(curl.args(["--data", "12345", &url]), "").ok();
     assert!(response.starts_with("HTTP/2 200"), "{response}");
     assert!(response.contains("x-told: 5"), "{response}");
@@ -201,7 +201,7 @@ fn trailers_of_a_component_reach_a_client() {
 
 #[test]
 fn a_service_without_a_selector_leads_where_its_endpoints_say() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     super::kubectl::deploy_unruly(&cluster);
     let ip = cluster.field("pod/unruly", "{.status.podIP}");
     let port = cluster.field("pod/unruly", "{.spec.containers[0].ports[0].containerPort}");

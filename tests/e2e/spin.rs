@@ -87,7 +87,7 @@ fn deploy(cluster: &Cluster, directory: &Path) -> String {
 
 #[test]
 fn an_application_of_several_components_runs_as_one_container() {
-    let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let (cluster, directory) = (Cluster::shared(), tempfile::tempdir().unwrap());
     project(directory.path(), 2);
     let printed = deploy(&cluster, directory.path());
     let get = |path: &str| fetch(&printed, path, &["--header", "spin-path-match-role: admin"]);
@@ -116,6 +116,7 @@ fn an_application_of_several_components_runs_as_one_container() {
     let echoed = fetch(&printed, "front?send=http://hidden.spin.internal/", &["--data", &large]);
     assert!(echoed == format!("200 {large}"), "{echoed:.200}");
 
+    let by_service = format!("front?send=http://shop.{}/teapot", cluster.namespace());
     for (path, expected) in [
         ("hidden", "no route"),
         ("front?file=/site/secret.txt", "NotFound"),
@@ -129,9 +130,9 @@ fn an_application_of_several_components_runs_as_one_container() {
         ("users/7?env=SPIN_VARIABLE_NAME", "NotPresent"),
         ("front?variable=missing", "Undefined"),
         ("users/7?send=http://hidden.spin.internal/", "HttpRequestDenied"),
-        ("front?send=http://shop.default/teapot", "HttpRequestDenied"),
+        (by_service.as_str(), "HttpRequestDenied"),
     ] {
-        let (status, body) = cluster.curl("shop", "default", &format!("/{path}"));
+        let (status, body) = cluster.get("shop", &format!("/{path}"));
         assert!(status >= 400 && (expected == "Err" || body.contains(expected)), "{path}: {status} {body}");
     }
     eventually("the log and the events name the remedies", || {

@@ -4,7 +4,7 @@ use isopod_tests::Cluster;
 
 #[test]
 fn verbs_that_are_not_there_yet_say_so() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let widget = "apiVersion: v1\nkind: Widget\nmetadata: {name: a}";
     let error = cluster.kubectl_with(&["apply", "-f", "-"], widget).err();
     assert!(error.contains("no matches for kind \"Widget\""), "{error}");
@@ -38,7 +38,7 @@ fn pods_that_need_what_is_not_there_yet_say_so() {
 
 #[test]
 fn fields_that_a_component_ignores_cause_a_warning_on_apply() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("tool");
     let pods = |pod: &str, container: &str| {
         format!(

@@ -43,7 +43,7 @@ fn start(cluster: &Cluster, name: &str, mounts: &str, volumes: &str) {
 
 #[test]
 fn containers_of_a_pod_share_an_empty_dir() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     cluster.push_guest("tool");
     cluster.apply(
@@ -75,7 +75,7 @@ spec: {selector: {app: pair}, ports: [{port: 80, targetPort: 82}]}
     assert_eq!(cluster.await_response("left", "/write?/left/second"), "done\n");
     assert_eq!(cluster.await_response("right", "/read?/right/second"), "written\n");
     // No other part of the host's file system is visible.
-    assert_eq!(cluster.curl("right", "default", "/list?/").0, 503);
+    assert_eq!(cluster.get("right", "/list?/").0, 503);
 
     // An emptyDir lives as long as its pod: a new pod of the same name starts with an empty one.
     let uid = cluster.field("pod/pair", "{.metadata.uid}");
@@ -89,7 +89,7 @@ spec: {selector: {app: pair}, ports: [{port: 80, targetPort: 82}]}
 
 #[test]
 fn a_volume_holds_the_files_of_an_image() {
-    let (cluster, registry) = (Cluster::start(), ImageRegistry::start());
+    let (cluster, registry) = (Cluster::shared(), ImageRegistry::start());
     let directory = tempfile::tempdir().expect("a temporary folder");
     std::fs::create_dir(directory.path().join("models")).expect("it can be made");
     std::fs::write(directory.path().join("models/small"), "weights\n").expect("it can be written");
@@ -107,7 +107,7 @@ fn a_volume_holds_the_files_of_an_image() {
     );
     assert_eq!(cluster.await_response("reader", "/read?/all/models/small"), "weights\n");
     assert_eq!(cluster.await_response("reader", "/list?/part"), "small\n");
-    assert_eq!(cluster.curl("reader", "default", "/write?/all/new").0, 503);
+    assert_eq!(cluster.get("reader", "/write?/all/new").0, 503);
 
     // Another pod on the node gets the same files without a request to the registry.
     let requests = registry.requests().len();
@@ -125,7 +125,7 @@ fn a_volume_holds_the_files_of_an_image() {
 
 #[test]
 fn config_maps_secrets_and_the_pod_itself_are_files() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster
         .kubectl(&["create", "configmap", "settings", "--from-literal=colour=green", "--from-literal=size=4"])
         .ok();
@@ -160,14 +160,14 @@ fn config_maps_secrets_and_the_pod_itself_are_files() {
         assert_eq!(cluster.await_response("files", path), content, "{path}");
     }
     // Read-only, regardless of the mount's setting.
-    let (status, body) = cluster.curl("files", "default", "/write?/cfg/colour");
+    let (status, body) = cluster.get("files", "/write?/cfg/colour");
     assert_eq!((status, body.trim()), (503, "PermissionDenied"));
     assert_eq!(cluster.await_response("files", "/read?/cfg/colour"), "green");
 }
 
 #[test]
 fn a_changed_config_map_secret_or_label_reaches_a_running_container() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster
         .kubectl(&["create", "configmap", "settings", "--from-literal=colour=green", "--from-literal=old=1"])
         .ok();
@@ -188,7 +188,7 @@ fn a_changed_config_map_secret_or_label_reaches_a_running_container() {
     let before = id();
 
     let arrives = |path: &str, wanted: &str| {
-        eventually(&format!("{path} gives {wanted:?}"), || match cluster.curl("files", "default", path) {
+        eventually(&format!("{path} gives {wanted:?}"), || match cluster.get("files", path) {
             (200, body) if body == wanted => Ok(()),
             (status, body) => Err(format!("{status} {body}")),
         });
@@ -216,7 +216,7 @@ fn a_changed_config_map_secret_or_label_reaches_a_running_container() {
 
 #[test]
 fn a_missing_config_map_secret_or_key_is_named_and_awaited() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     cluster.push_guest("unruly");
     cluster.kubectl(&["create", "configmap", "partial", "--from-literal=a=other"]).ok();
     cluster.kubectl(&["create", "secret", "generic", "partial", "--from-literal=a=other"]).ok();
@@ -258,7 +258,7 @@ fn a_missing_config_map_secret_or_key_is_named_and_awaited() {
 
 #[test]
 fn a_host_path_is_the_machines_own_directory_and_read_only_when_mounted_so() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let host = tempfile::tempdir().expect("a temporary folder");
     std::fs::write(host.path().join("there"), "of the host").expect("written");
     let path = host.path().display();
@@ -272,7 +272,7 @@ fn a_host_path_is_the_machines_own_directory_and_read_only_when_mounted_so() {
     assert_eq!(cluster.await_response("host", "/write?/rw/made"), "done\n");
     assert_eq!(std::fs::read_to_string(host.path().join("made")).expect("it was made"), "written\n");
     for path in ["/write?/ro/there", "/remove?/ro/there", "/write?/scratch/new"] {
-        let (status, body) = cluster.curl("host", "default", path);
+        let (status, body) = cluster.get("host", path);
         assert_eq!((status, body.trim()), (503, "PermissionDenied"), "{path}");
     }
     assert_eq!(cluster.await_response("host", "/read?/rw/there"), "of the host");
@@ -291,7 +291,7 @@ fn a_host_path_is_the_machines_own_directory_and_read_only_when_mounted_so() {
 
 #[test]
 fn a_pod_that_outgrows_its_empty_dir_is_evicted() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     start(&cluster, "grows", "[{name: e, mountPath: /data}]", "[{name: e, emptyDir: {sizeLimit: 4Ki}}]");
     for name in ["a", "b", "c"] {
         // A file uses at least one disk block.

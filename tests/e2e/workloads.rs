@@ -41,7 +41,7 @@ fn a_rolling_update_loses_no_request() {
 #[test]
 fn an_answer_under_way_is_finished_when_its_pod_is_deleted() {
     const BYTES: usize = 24_000_000;
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     deploy_unruly(&cluster);
     cluster.await_response("unruly", "/");
     let directory = tempfile::tempdir().expect("a temporary folder");
@@ -49,7 +49,7 @@ fn an_answer_under_way_is_finished_when_its_pod_is_deleted() {
     let mut curl = std::process::Command::new("curl");
     // Slow enough that the pod is deleted in the middle of it.
     curl.args(["--silent", "--fail", "--limit-rate", "2M", "--max-time", "60", "--output"]).arg(&body);
-    curl.args(["--header", "Host: unruly.default.localhost"]);
+    curl.args(["--header", &cluster.host_header("unruly")]);
     let mut curl =
         curl.arg(format!("{}/large?{BYTES}", cluster.banner_field("ingress"))).spawn().expect("curl starts");
     let size = || std::fs::metadata(&body).map_or(0, |body| body.len());
@@ -116,7 +116,7 @@ fn batch_core_a_preview_1_module_runs_to_its_end() {
 
 #[test]
 fn each_request_gets_a_fresh_instance() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     deploy_unruly(&cluster);
     for _ in 0..5 {
         // It counts the bytes that another instance marked, then marks its own.
@@ -126,7 +126,7 @@ fn each_request_gets_a_fresh_instance() {
 
 #[test]
 fn environment_comes_from_config_maps_secrets_and_the_pod_itself() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let tool = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/tool/tool.wasm");
     cluster.isopod(&["push", tool, "registry.local/tool:v1"]).ok();
     cluster.kubectl(&["create", "configmap", "settings", "--from-literal=COLOUR=green"]).ok();
@@ -161,7 +161,7 @@ spec:
 
 #[test]
 fn a_service_answers_on_its_own_address_and_on_its_node_port() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     deploy_unruly(&cluster);
     cluster
         .kubectl(&[
@@ -195,7 +195,7 @@ fn a_service_answers_on_its_own_address_and_on_its_node_port() {
 
 #[test]
 fn a_pod_that_no_node_fits_says_why_in_kubernetes_words() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let manifest = "apiVersion: v1\nkind: Pod\nmetadata: {name: large}\nspec: {containers: [{name: c, image: registry.local/x:v1, resources: {requests: {cpu: 4000}}}]}";
     cluster.kubectl_with(&["apply", "-f", "-"], manifest).ok();
     let message = eventually("the scheduler says why", || {

@@ -12,7 +12,7 @@ from expect import eventually
 
 config.load_kube_config()
 core = client.CoreV1Api()
-NAMESPACE = "default"
+NAMESPACE = config.list_kube_config_contexts()[1]["context"]["namespace"]
 HOST = client.Configuration.get_default_copy().host.replace("https://", "wss://")
 
 

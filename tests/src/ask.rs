@@ -19,13 +19,34 @@ impl Cluster {
         self.isopod(&["push", &component, &format!("registry.local/{name}:v1")]).ok();
     }
 
+    /// The name of a repository of the registry that no other test uses.
+    pub fn repository(&self, name: &str) -> String {
+        format!("{}/{name}", self.namespace())
+    }
+
+    /// The API path of a core resource in the test's namespace, such as `pods/a/log`.
+    pub fn api_path(&self, resource: &str) -> String {
+        format!("/api/v1/namespaces/{}/{resource}", self.namespace())
+    }
+
+    /// The `Host` header for a Service in the test's namespace.
+    pub fn host_header(&self, service: &str) -> String {
+        format!("Host: {service}.{}.localhost", self.namespace())
+    }
+
+    /// As [`curl`](Self::curl), for a Service in the test's namespace.
+    #[track_caller]
+    pub fn get(&self, service: &str, path: &str) -> (u16, String) {
+        self.curl(service, self.namespace(), path)
+    }
+
     /// Applies a manifest with the real kubectl.
     #[track_caller]
     pub fn apply(&self, manifest: &str) {
         self.kubectl_with(&["apply", "-f", "-"], manifest).ok();
     }
 
-    /// The result of a JSONPath on an object such as `pod/a`, in the namespace `default`.
+    /// The result of a JSONPath on an object such as `pod/a` in the test's namespace.
     #[track_caller]
     pub fn field(&self, object: &str, path: &str) -> String {
         self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]).ok()
@@ -58,10 +79,10 @@ impl Cluster {
         })
     }
 
-    /// Waits until a Service in the namespace `default` responds with 200 at `path`; returns the body.
+    /// Waits until a Service in the test's namespace responds with 200 at `path`; returns the body.
     #[track_caller]
     pub fn await_response(&self, service: &str, path: &str) -> String {
-        eventually(&format!("{service} answers {path}"), || match self.curl(service, "default", path) {
+        eventually(&format!("{service} answers {path}"), || match self.get(service, path) {
             (200, body) => Ok(body),
             (status, body) => Err(format!("{status} {body}")),
         })
@@ -87,8 +108,8 @@ impl Cluster {
             .split(' ')
             .map(|base64| run(Command::new(tool("base64")).arg("--decode"), base64).ok())
             .collect();
-        let file = self.data_dir().join("administrator.pem");
-        std::fs::write(&file, pem.concat()).expect("the data folder can be written");
+        let file = self.scratch_dir().join("administrator.pem");
+        std::fs::write(&file, pem.concat()).expect("the directory can be written");
         file
     }
 }

@@ -26,6 +26,7 @@ async fn config(kubeconfig: &Path) -> Config {
     let config = Config::from_custom_kubeconfig(read, &KubeConfigOptions::default()).await;
     let mut config = config.expect("the kubeconfig names a cluster and a user");
     config.default_retry = false;
+    config.proxy_url = None;
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config
 }

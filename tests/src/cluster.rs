@@ -9,7 +9,11 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::command::{Outcome, isopod, run, tool};
+use crate::command::{Outcome, Running, isopod, run, tool};
+use crate::namespace::Namespace;
+
+/// Lines of a shared cluster's log that a failed test prints.
+const LOG_LINES_MAX: usize = 100;
 
 /// How to start a cluster.
 #[derive(Debug, Clone, Default)]
@@ -24,12 +28,19 @@ pub struct Options {
     pub unprivileged: bool,
 }
 
-/// A running `isopod dev`. Dropping it kills the process.
+/// A running `isopod dev`, or a namespace in one. Dropping it kills the process, or deletes the namespace.
 pub struct Cluster {
-    child: Child,
+    /// `None` if `tests/run` started it.
+    process: Option<Process>,
+    /// Set by [`Cluster::shared`].
+    namespace: Option<Namespace>,
     directory: Option<TempDir>,
     data_dir: PathBuf,
     banner: Value,
+}
+
+struct Process {
+    child: Running,
     ranges: Ranges,
     args: Vec<String>,
     env: Vec<(String, String)>,
@@ -40,6 +51,29 @@ impl Cluster {
     #[track_caller]
     pub fn start() -> Cluster {
         Cluster::with(Options::default())
+    }
+
+    /// Creates a namespace in the cluster that `tests/run` started, or else in a new one. The kubeconfig selects it.
+    ///
+    /// Other tests use that cluster at the same time. So the test must not change anything outside its namespace, claim
+    /// a port of the node, put the node under load, or count what the whole cluster has. It may push the committed
+    /// guests and samples under their own names, which always have the same content, and anything by digest, as
+    /// `isopod run` does. Other images go into a [`repository`](Self::repository).
+    #[track_caller]
+    pub fn shared() -> Cluster {
+        let mut cluster = match std::env::var_os("ISOPOD_TEST_CLUSTER").map(PathBuf::from) {
+            Some(directory) => {
+                let banner = std::fs::read(directory.join("banner")).expect("tests/run saves the banner");
+                let banner = serde_json::from_slice(&banner).expect("the banner is JSON");
+                let data_dir = directory.join("data");
+                Cluster { process: None, namespace: None, directory: None, data_dir, banner }
+            }
+            None => Cluster::start(),
+        };
+        let namespace = Namespace::create(Path::new(&cluster.banner_field("kubeconfig")));
+        cluster.banner["kubeconfig"] = namespace.kubeconfig().display().to_string().into();
+        cluster.namespace = Some(namespace);
+        cluster
     }
 
     /// Starts a cluster and waits for its banner.
@@ -54,26 +88,44 @@ impl Cluster {
         if options.unprivileged && crate::command::is_root() {
             command = as_nobody(&command, &data_dir);
         }
-        let mut child = command.spawn().expect("the isopod binary starts");
-        let banner = read_banner(&mut child, &data_dir);
-        Cluster { child, directory, data_dir, banner, ranges, args: options.args, env: options.env }
+        let mut child = Running(command.spawn().expect("the isopod binary starts"));
+        let banner = read_banner(&mut child.0, &data_dir);
+        let process = Some(Process { child, ranges, args: options.args, env: options.env });
+        Cluster { process, namespace: None, directory, data_dir, banner }
     }
 
     /// Kills the process, as a power cut would, and restarts it with the same directory, addresses and arguments.
     #[track_caller]
     pub fn kill_and_restart(&mut self) {
         self.kill();
-        let mut command = command(&self.data_dir, &self.ranges);
-        command.args(&self.args).envs(self.env.clone());
-        self.child = command.spawn().expect("the isopod binary starts");
-        self.banner = read_banner(&mut self.child, &self.data_dir);
+        let data_dir = self.data_dir.clone();
+        let process = self.process();
+        let mut command = command(&data_dir, &process.ranges);
+        command.args(&process.args).envs(process.env.clone());
+        process.child = Running(command.spawn().expect("the isopod binary starts"));
+        self.banner = read_banner(&mut process.child.0, &data_dir);
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
+        let child = &mut self.process().child.0;
         // The process may have exited already.
-        drop(self.child.kill());
-        self.child.wait().expect("a child can be waited for");
+        drop(child.kill());
+        child.wait().expect("a child can be waited for");
+    }
+
+    fn process(&mut self) -> &mut Process {
+        self.process.as_mut().filter(|_| self.namespace.is_none()).expect("the cluster is not shared")
+    }
+
+    /// The namespace that the kubeconfig selects.
+    pub fn namespace(&self) -> &str {
+        self.namespace.as_ref().map_or("default", Namespace::name)
+    }
+
+    /// A directory for the test's own files.
+    pub fn scratch_dir(&self) -> &Path {
+        self.namespace.as_ref().map_or(self.data_dir.as_path(), Namespace::directory)
     }
 
     /// The data directory.
@@ -92,12 +144,13 @@ impl Cluster {
 
     /// The process ID.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        let process = self.process.as_ref().filter(|_| self.namespace.is_none());
+        process.expect("the cluster is not shared").child.0.id()
     }
 
     /// Whether the process is still running.
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("a child can be asked").is_none()
+        self.process().child.0.try_wait().expect("a child can be asked").is_none()
     }
 
     /// Runs the real kubectl.
@@ -148,11 +201,30 @@ impl Cluster {
         let (body, status) = outcome.stdout.rsplit_once('\n').unwrap_or(("", "0"));
         (status.trim().parse().unwrap_or(0), body.to_owned())
     }
+
+    /// Prints the namespace's pods and events, and the end of the log: its lines about the namespace, and all warnings.
+    fn report_failure(&self) {
+        if let Ok(output) =
+            self.kubectl_command().args(["get", "pods,events", "--request-timeout=10s"]).output()
+        {
+            eprintln!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+        }
+        let path = self.data_dir.join("isopod.log");
+        let log = std::fs::read_to_string(&path).unwrap_or_default();
+        let is_relevant = |line: &&str| line.contains(self.namespace()) || !line.contains(" INFO ");
+        let lines: Vec<&str> = log.lines().filter(is_relevant).collect();
+        let last = lines[lines.len().saturating_sub(LOG_LINES_MAX)..].join("\n");
+        eprintln!("the namespace is {}; from {}:\n{last}", self.namespace(), path.display());
+    }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.kill();
+        if std::thread::panicking() && (self.namespace.is_some() || self.process.is_none()) {
+            self.report_failure();
+        }
+        drop(self.namespace.take());
+        drop(self.process.take());
         if std::thread::panicking()
             && let Some(directory) = self.directory.take()
         {

@@ -2,7 +2,7 @@
 //!
 //! Every cluster has its own directory, free ports and its own ranges of loopback addresses, so tests run concurrently.
 //! Processes are killed by ID when a [`Cluster`] is dropped, even if its test fails. The directory of a failed test is
-//! kept, and its path is printed.
+//! kept, and its path is printed. Tests that only need a namespace use one cluster together ([`Cluster::shared`]).
 
 pub mod ask;
 pub mod client;
@@ -18,6 +18,7 @@ pub mod image_registry;
 pub mod lan;
 pub mod load;
 pub mod memory;
+mod namespace;
 pub mod node;
 pub mod observer;
 pub mod wait;

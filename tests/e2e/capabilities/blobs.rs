@@ -50,7 +50,7 @@ fn objects_are_stored_whole_or_not_at_all(app: &App<'_>) {
 
 #[test]
 fn blob_stores_live_on_a_volume() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let annotations = json!({"isopod.dev/blob-stores": "tested=/data/photos, local=/data/other"});
     objects_are_stored_whole_or_not_at_all(&App::deploy(
         &cluster,

@@ -7,7 +7,7 @@ use super::App;
 
 #[test]
 fn sqlite_databases_live_on_a_volume() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let annotations =
         json!({"isopod.dev/sqlite-databases": "default=/data/db/app.db, unmounted=/etc/app.db"});
     let [spin2, spin3] =
