@@ -2,9 +2,11 @@
 
 mod manifests;
 
-use std::io::{BufRead as _, BufReader};
-use std::process::Stdio;
+use std::io::{BufRead as _, BufReader, Lines};
+use std::process::{ChildStdout, Stdio};
 
+use isopod_tests::command::Running;
+use isopod_tests::lan::succeeded;
 use isopod_tests::{Cluster, Outcome, eventually};
 
 use self::manifests::{CORE, NETWORK_AND_STORAGE, RULES, Sample, WORKLOADS};
@@ -44,7 +46,7 @@ impl Sample {
 
 #[test]
 fn every_kind_that_is_served_is_in_a_table_here() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let served = cluster.kubectl(&["api-resources", "--verbs=create,delete", "-o", "name"]).ok();
     // The Gateway API consists of custom resources.
     let mut served: Vec<&str> =
@@ -79,18 +81,26 @@ fn every_kind_of_networks_and_storage_has_every_verb() {
 fn exercise_all(samples: &[Sample]) {
     let cluster = Cluster::start();
     cluster.kubectl(&["create", "namespace", "verbs"]).ok();
-    for sample in samples {
-        exercise(&cluster, sample);
+    let kinds = Kinds { cluster: &cluster, samples };
+    // Each object is watched from its creation until its deletion.
+    let mut watches: Vec<Watch> = samples.iter().map(|sample| Watch::start(&cluster, sample)).collect();
+    kinds.create();
+    for (watch, sample) in watches.iter_mut().zip(samples) {
+        assert_eq!(watch.next_event(), format!("ADDED {}", sample.name_of("one")), "{}", sample.resource);
+    }
+    kinds.show();
+    kinds.patch();
+    kinds.replace();
+    kinds.delete();
+    for (mut watch, sample) in watches.into_iter().zip(samples) {
+        let [modified, deleted] =
+            ["MODIFIED", "DELETED"].map(|event| format!("{event} {}", sample.name_of("one")));
+        let seen: Vec<String> =
+            std::iter::repeat_with(|| watch.next_event()).take_while(|line| *line != deleted).collect();
+        assert!(seen.iter().filter(|line| **line == modified).count() >= 4, "{}: {seen:?}", sample.resource);
         explain(&cluster, sample);
     }
-    // Create one of each, so that a single command describes them all.
-    let manifests: Vec<String> = samples.iter().map(|sample| sample.manifest("one")).collect();
-    cluster.kubectl_with(&["create", "-n", "verbs", "-f", "-"], &manifests.join("---\n")).ok();
-    let resources: Vec<&str> = samples.iter().map(|sample| sample.resource).collect();
-    let described =
-        cluster.kubectl(&["describe", "-n", "verbs", "-l", "made=here", &resources.join(",")]).ok();
-    let count = described.lines().filter(|line| line.starts_with("Name:")).count();
-    assert_eq!(count, samples.len(), "{described}");
+    kinds.delete_collections();
 }
 
 fn explain(cluster: &Cluster, sample: &Sample) {
@@ -126,82 +136,171 @@ fn assert_created(sample: &Sample, made: Outcome) {
     made.ok();
 }
 
-fn exercise(cluster: &Cluster, sample: &Sample) {
-    let resource = sample.resource;
-    let one = &*sample.name_of("one");
-    let in_namespace = |args: &[&str]| -> Vec<String> {
-        ["-n", "verbs"].iter().chain(args).map(|arg| (*arg).to_owned()).collect()
-    };
-    let kubectl = |args: &[&str], stdin: &str| {
-        let args = in_namespace(args);
-        let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        cluster.kubectl_with(&args, stdin)
-    };
-    let object = sample.manifest("one");
-    let field = |path: &str| kubectl(&["get", resource, one, "-o", &format!("jsonpath={path}")], "").ok();
-    let names = || kubectl(&["get", resource, "-l", "made=here", "-o", "name"], "").ok();
+/// A `kubectl get --watch` of one kind.
+struct Watch {
+    resource: &'static str,
+    lines: Lines<BufReader<ChildStdout>>,
+    _kubectl: Running,
+}
 
-    // Watch the object from before its creation until its deletion.
-    let mut watch = cluster.kubectl_command();
-    let event = "jsonpath={.type} {.object.metadata.name}{\"\\n\"}";
-    let what = ["get", resource, "-w", "--output-watch-events", "-l", "made=here", "-o", event];
-    watch.args(in_namespace(&what)).arg("--request-timeout=120s");
-    let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("kubectl starts");
-    let mut lines = BufReader::new(watch.stdout.take().expect("piped")).lines();
-
-    let dry = kubectl(&["create", "--dry-run=server", "-o", "name", "-f", "-"], &object).ok();
-    let listed = format!("/{one}\n");
-    assert!(dry.ends_with(&listed), "{resource}: {dry}");
-    assert_eq!(names(), "", "{resource}: a dry run makes nothing");
-    assert_created(sample, kubectl(&["create", "-f", "-"], &object));
-    let taken = kubectl(&["create", "-f", "-"], &object).err();
-    assert!(taken.contains("already exists"), "{resource}: {taken}");
-    assert!(names().ends_with(&listed), "{resource}: {}", names());
-    let table = kubectl(&["get", resource, one], "").ok();
-    assert!(
-        table.contains("AGE") || table.contains("LAST SEEN") || table.contains("CREATED AT"),
-        "{resource}: {table}"
-    );
-
-    for (patch, label) in [
-        ([r#"{"metadata":{"labels":{"by":"merge"}}}"#, "--type=merge"], "merge"),
-        ([r#"{"metadata":{"labels":{"by":"strategic"}}}"#, "--type=strategic"], "strategic"),
-        ([r#"[{"op":"replace","path":"/metadata/labels/by","value":"json"}]"#, "--type=json"], "json"),
-    ] {
-        kubectl(&["patch", resource, one, patch[1], "-p", patch[0]], "").ok();
-        assert_eq!(field("{.metadata.labels.by}"), label, "{resource}");
+impl Watch {
+    fn start(cluster: &Cluster, sample: &Sample) -> Watch {
+        let mut command = cluster.kubectl_command();
+        command.args([
+            "get",
+            sample.resource,
+            "-n",
+            "verbs",
+            "-w",
+            "--output-watch-events",
+            "-l",
+            "made=here",
+        ]);
+        command.args(["-o", "jsonpath={.type} {.object.metadata.name}{\"\\n\"}", "--request-timeout=240s"]);
+        let mut child = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .map(Running)
+            .expect("kubectl starts");
+        let lines = BufReader::new(child.0.stdout.take().expect("piped")).lines();
+        Watch { resource: sample.resource, lines, _kubectl: child }
     }
 
-    let json = kubectl(&["get", resource, one, "-o", "json"], "").ok();
-    let replaced = json.replace("\"by\": \"json\"", "\"by\": \"update\"");
-    kubectl(&["replace", "-f", "-"], &replaced).ok();
-    assert_eq!(field("{.metadata.labels.by}"), "update", "{resource}");
-    let stale = kubectl(&["replace", "-f", "-"], &json).err();
-    assert!(stale.contains("the object has been modified"), "{resource}: {stale}");
-
-    kubectl(&["delete", resource, one, "--timeout=60s"], "").ok();
-    let absent = kubectl(&["get", resource, one], "").err();
-    assert!(absent.contains("NotFound"), "{resource}: {absent}");
-
-    kubectl(&["create", "-f", "-"], &sample.manifest("two")).ok();
-    kubectl(&["create", "-f", "-"], &sample.manifest("three")).ok();
-    // kubectl deletes the objects that match a selector one by one; libraries delete the collection.
-    let namespace =
-        kubectl(&["get", resource, &sample.name_of("two"), "-o", "jsonpath={.metadata.namespace}"], "").ok();
-    match sample.collection(&namespace) {
-        Some(path) => kubectl(&["delete", "--raw", &format!("{path}?labelSelector=made%3Dhere")], "").ok(),
-        None => kubectl(&["delete", resource, "-l", "made=here", "--timeout=60s"], "").ok(),
-    };
-    eventually(&format!("{resource} are gone"), || if names().is_empty() { Ok(()) } else { Err(names()) });
-
-    let [added, modified, deleted] = ["ADDED", "MODIFIED", "DELETED"].map(|event| format!("{event} {one}"));
-    let mut seen = Vec::new();
-    while seen.last().is_none_or(|line: &String| *line != deleted) {
-        let line = lines.next().unwrap_or_else(|| panic!("{resource}: the watch ended after {seen:?}"));
-        seen.push(line.expect("lines are text"));
+    /// The type of the next event and the name of its object.
+    fn next_event(&mut self) -> String {
+        let line = self.lines.next().unwrap_or_else(|| panic!("{}: the watch ended", self.resource));
+        line.expect("lines are text")
     }
-    watch.kill().expect("kubectl can be ended");
-    watch.wait().expect("kubectl can be waited for");
-    assert_eq!(seen[0], added, "{resource}: {seen:?}");
-    assert!(seen.iter().filter(|line| **line == modified).count() >= 4, "{resource}: {seen:?}");
+}
+
+/// Runs each verb on several kinds with one command where kubectl can, because starting it costs more than a request.
+struct Kinds<'a> {
+    cluster: &'a Cluster,
+    samples: &'a [Sample],
+}
+
+impl Kinds<'_> {
+    fn kubectl(&self, args: &[&str], stdin: &str) -> Outcome {
+        self.cluster.kubectl_with(&[&["-n", "verbs"], args].concat(), stdin)
+    }
+
+    /// Runs a command on the object called `name` of every kind.
+    fn on_each(&self, name: &str, args: &[&str]) -> Outcome {
+        let object = |sample: &Sample| format!("{}/{}", sample.resource, sample.name_of(name));
+        let objects: Vec<String> = self.samples.iter().map(object).collect();
+        let args: Vec<&str> = args.iter().copied().chain(objects.iter().map(String::as_str)).collect();
+        self.kubectl(&args, "")
+    }
+
+    /// Runs a command on the objects of all kinds that have the label of [`Sample::manifest`].
+    fn on_labelled(&self, args: &[&str]) -> String {
+        let resources: Vec<&str> = self.samples.iter().map(|sample| sample.resource).collect();
+        self.kubectl(&[args, &[resources.join(",").as_str(), "-l", "made=here"]].concat(), "").ok()
+    }
+
+    fn manifests(&self, name: &str) -> String {
+        self.samples.iter().map(|sample| sample.manifest(name)).collect::<Vec<_>>().join("---\n")
+    }
+
+    /// A field of the object called `name`, for each kind.
+    fn fields(&self, name: &str, path: &str) -> Vec<String> {
+        let format = format!("jsonpath={{range .items[*]}}{path}{{\"\\n\"}}{{end}}");
+        let fields: Vec<String> =
+            self.on_each(name, &["get", "-o", &format]).ok().lines().map(str::to_owned).collect();
+        assert_eq!(fields.len(), self.samples.len(), "{path}: {fields:?}");
+        fields
+    }
+
+    #[track_caller]
+    fn assert_once_per_kind(&self, text: &str, part: &str) {
+        assert_eq!(text.matches(part).count(), self.samples.len(), "{part:?} in:\n{text}");
+    }
+
+    /// Asserts that the output of `-o name` has the object `one` of each kind, and nothing else.
+    #[track_caller]
+    fn assert_names(&self, printed: &str) {
+        let names: Vec<&str> = printed.lines().filter_map(|line| Some(line.split_once('/')?.1)).collect();
+        let expected: Vec<String> = self.samples.iter().map(|sample| sample.name_of("one")).collect();
+        assert_eq!(names, expected, "{printed}");
+    }
+
+    #[track_caller]
+    fn assert_label(&self, expected: &str) {
+        for (label, sample) in self.fields("one", "{.metadata.labels.by}").iter().zip(self.samples) {
+            assert_eq!(label, expected, "{}", sample.resource);
+        }
+    }
+
+    fn create(&self) {
+        let manifests = self.manifests("one");
+        self.assert_names(
+            &self.kubectl(&["create", "--dry-run=server", "-o", "name", "-f", "-"], &manifests).ok(),
+        );
+        assert_eq!(self.on_labelled(&["get", "-o", "name"]), "", "a dry run makes nothing");
+        for sample in self.samples {
+            assert_created(sample, self.kubectl(&["create", "-f", "-"], &sample.manifest("one")));
+        }
+        self.assert_once_per_kind(&self.kubectl(&["create", "-f", "-"], &manifests).err(), "already exists");
+        self.assert_names(&self.on_labelled(&["get", "-o", "name"]));
+    }
+
+    fn show(&self) {
+        let tables = self.on_each("one", &["get"]).ok();
+        let is_header =
+            |line: &&str| ["AGE", "LAST SEEN", "CREATED AT"].iter().any(|column| line.contains(column));
+        assert_eq!(tables.lines().filter(is_header).count(), self.samples.len(), "{tables}");
+        let described = self.on_labelled(&["describe"]);
+        let count = described.lines().filter(|line| line.starts_with("Name:")).count();
+        assert_eq!(count, self.samples.len(), "{described}");
+    }
+
+    fn patch(&self) {
+        for (kind, patch) in [
+            ("merge", r#"{"metadata":{"labels":{"by":"merge"}}}"#),
+            ("strategic", r#"{"metadata":{"labels":{"by":"strategic"}}}"#),
+            ("json", r#"[{"op":"replace","path":"/metadata/labels/by","value":"json"}]"#),
+        ] {
+            self.on_each("one", &["patch", "--type", kind, "-p", patch]).ok();
+            self.assert_label(kind);
+        }
+    }
+
+    fn replace(&self) {
+        let read = || self.on_each("one", &["get", "-o", "json"]).ok();
+        let replace = |list: &str| self.kubectl(&["replace", "-f", "-"], list);
+        let stale = read();
+        // A controller may write a status between the read and the update.
+        eventually("the objects are replaced", || {
+            succeeded(replace(&read().replace("\"by\": \"json\"", "\"by\": \"update\"")))
+        });
+        self.assert_label("update");
+        self.assert_once_per_kind(&replace(&stale).err(), "the object has been modified");
+    }
+
+    fn delete(&self) {
+        self.on_each("one", &["delete", "--timeout=60s"]).ok();
+        self.assert_once_per_kind(&self.on_each("one", &["get"]).err(), "NotFound");
+    }
+
+    fn delete_collections(&self) {
+        for name in ["two", "three"] {
+            self.kubectl(&["create", "-f", "-"], &self.manifests(name)).ok();
+        }
+        // kubectl deletes the objects that match a selector one by one; libraries delete the collection.
+        for (namespace, sample) in self.fields("two", "{.metadata.namespace}").iter().zip(self.samples) {
+            match sample.collection(namespace) {
+                Some(path) => {
+                    self.kubectl(&["delete", "--raw", &format!("{path}?labelSelector=made%3Dhere")], "").ok()
+                }
+                None => {
+                    self.kubectl(&["delete", sample.resource, "-l", "made=here", "--timeout=60s"], "").ok()
+                }
+            };
+        }
+        eventually("all objects are gone", || {
+            let left = self.on_labelled(&["get", "-o", "name"]);
+            if left.is_empty() { Ok(()) } else { Err(left) }
+        });
+    }
 }

@@ -101,7 +101,7 @@ fn assert_traffic_leaves(lan: &Lan, load: &mut Load, lost: &str, left: &[&str], 
 fn programs_in_four_languages_call_each_other_through_a_rollout_and_the_loss_of_a_host() {
     let mut lan = six_hosts(&[]);
     let built = ["gopher", "json", "script"];
-    crate::samples::build(&lan.path(""), &built);
+    crate::samples::provide(&lan.path(""), &built);
     for name in built {
         let file = lan.path(&format!("{name}.wasm"));
         lan.isopod(&["push", file.to_str().unwrap(), &format!("registry.local/{name}:v1")]).ok();

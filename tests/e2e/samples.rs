@@ -10,8 +10,17 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Size limit for a component that is committed with its source.
 const COMMITTED_BYTES_MAX: u64 = 300_000;
 
+/// Puts components into `out`: those that `tests/run` has just built from their sources, or else new builds.
 #[track_caller]
-pub(crate) fn build(out: &Path, names: &[&str]) {
+pub(crate) fn provide(out: &Path, names: &[&str]) {
+    let Some(built) = std::env::var_os("ISOPOD_TEST_GUESTS") else { return build(out, names) };
+    for file in names.iter().map(|name| format!("{name}.wasm")) {
+        std::fs::copy(Path::new(&built).join(&file), out.join(&file)).expect("tests/run has built it");
+    }
+}
+
+#[track_caller]
+fn build(out: &Path, names: &[&str]) {
     let mut command = Command::new(format!("{ROOT}/samples/build"));
     // The sample's own toolchain, not the one that cargo runs this test with.
     for variable in ["RUSTUP_TOOLCHAIN", "CARGO", "RUSTFLAGS", "CARGO_TARGET_DIR"] {
@@ -51,13 +60,8 @@ pub(crate) fn deploy(cluster: &Cluster, built: &Path, sample: &str) {
     cluster.kubectl(&["wait", "-n", sample, &name, available, "--timeout=240s"]).ok();
 }
 
-#[test]
-fn components_in_python_and_javascript_are_built_and_serve() {
-    let out = tempfile::tempdir().expect("a temporary folder");
-    build(out.path(), &["script", "json"]);
-    let cluster = Cluster::start();
-    deploy(&cluster, out.path(), "json");
-    deploy(&cluster, out.path(), "script");
+/// Checks the responses of the samples `script` and `json`, which are deployed.
+pub(crate) fn assert_python_and_javascript_serve(cluster: &Cluster) {
     let body = eventually("script answers", || match cluster.curl("script", "script", "/") {
         (200, body) => Ok(body),
         (status, body) => Err(format!("{status} {body}")),

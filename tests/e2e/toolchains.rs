@@ -5,7 +5,7 @@ use std::process::Command;
 
 use isopod_tests::{Cluster, Options, run};
 
-use crate::samples::{build, deploy};
+use crate::samples::{assert_python_and_javascript_serve, deploy, provide};
 
 fn push(cluster: &Cluster, directory: &Path, name: &str) {
     let file = directory.join(format!("{name}.wasm")).display().to_string();
@@ -23,7 +23,7 @@ fn output(cluster: &Cluster, namespace: &str, pod: &str) -> String {
 #[test]
 fn a_go_command_reads_volumes_large_files_and_standard_input() {
     let [built, data] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
-    build(built.path(), &["wordcount"]);
+    provide(built.path(), &["wordcount"]);
     let cluster = Cluster::start();
     push(&cluster, built.path(), "wordcount");
     cluster.apply(include_str!("../../samples/wordcount/wordcount.yaml"));
@@ -58,7 +58,7 @@ spec:
 fn services_in_go_javascript_and_python_call_another_service() {
     let samples = ["gopher", "json", "script"];
     let built = tempfile::tempdir().expect("a temporary directory");
-    build(built.path(), &samples);
+    provide(built.path(), &samples);
     let cluster = Cluster::start();
     cluster
         .isopod(&[
@@ -91,6 +91,8 @@ fn services_in_go_javascript_and_python_call_another_service() {
             other => Err(format!("{sample}: {other:?}")),
         });
     }
+    // Here, because compiling these two again would take a minute of CPU time.
+    assert_python_and_javascript_serve(&cluster);
 }
 
 #[test]

@@ -8,15 +8,17 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polls `condition` until it returns a value; panics with `what` and the last error after [`WAIT_TIMEOUT`].
 #[track_caller]
 pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let start = Instant::now();
     let mut pause = Duration::from_millis(5);
     loop {
         let error = match condition() {
             Ok(value) => return value,
             Err(error) => error,
         };
-        assert!(Instant::now() < deadline, "{what} did not happen within {WAIT_TIMEOUT:?}: {error}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{what} did not happen within {WAIT_TIMEOUT:?}: {error}");
         std::thread::park_timeout(pause);
-        pause = (pause * 2).min(Duration::from_millis(200));
+        // Most conditions run kubectl, which takes 70 ms of CPU time, so a long wait polls less often.
+        let longest = (start.elapsed() / 8).clamp(Duration::from_millis(200), Duration::from_secs(1));
+        pause = (pause * 2).min(longest);
     }
 }
