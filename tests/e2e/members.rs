@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use isopod_tests::client::client;
 use isopod_tests::command::{isopod, run, tool};
-use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode, read_until};
 use isopod_tests::eventually;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
@@ -74,21 +74,21 @@ fn every_member_serves_reads_writes_and_watches() {
     let [one, two, three] = &plane.servers[..] else { panic!("three were started") };
     let mut watch = three
         .kubectl_command()
-        .args(["get", "configmaps", "--watch-only", "-o", "name"])
+        .args(["get", "configmaps", "--watch", "-o", "name", "--request-timeout=120s"])
         .stdout(Stdio::piped())
         .spawn()
         .expect("kubectl starts");
+    let mut stdout = watch.stdout.take().expect("standard output is piped");
+    // The watch continues from the list that has printed this, so it must see every later write.
+    read_until(&mut stdout, |text| text == "configmap/kube-root-ca.crt\n");
     for (index, server) in plane.servers.iter().enumerate() {
         server.kubectl(&["create", "configmap", &format!("from-{index}")]).ok();
         // A write that a member has acknowledged can be read from it immediately.
         server.kubectl(&["get", "configmap", &format!("from-{index}")]).ok();
     }
     one.kubectl(&["create", "configmap", "last"]).ok();
-    let stdout = watch.stdout.take().expect("standard output is piped");
-    // The watch may have started after the first write, but it must see the last.
-    isopod_tests::control_plane::read_until(stdout, |text| {
-        text.contains("configmap/last\n") || text.contains("configmap/from-2\n")
-    });
+    let seen = read_until(&mut stdout, |text| text.ends_with("configmap/last\n"));
+    assert_eq!(seen, "configmap/from-0\nconfigmap/from-1\nconfigmap/from-2\nconfigmap/last\n");
     watch.kill().and_then(|()| watch.wait()).expect("kubectl can be ended");
     eventually("all members have all", || {
         let missing = plane.servers.iter().find(|server| config_maps(server).len() != 5);

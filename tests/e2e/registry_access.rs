@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use isopod_tests::command::{isopod, tool};
 use isopod_tests::disk::SmallDisk;
@@ -163,42 +164,57 @@ fn displaced_images_are_collected_and_rollout_histories_keep_theirs() {
     assert!(cluster.isopod(&["image", "delete", "app:v1"]).err().contains("does not exist"));
 }
 
-#[test]
-fn a_kill_during_a_prune_loses_no_image() {
-    let (mut cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
-    for number in 0..12 {
-        cluster
-            .isopod(&["push", &variant(directory.path(), number, 1), &format!("app{}:v1", number / 2)])
-            .ok();
-    }
+/// Starts a prune and kills the cluster at the store's next write. Returns whether the prune failed.
+fn kill_during_prune(cluster: &mut Cluster) -> bool {
     let mut prune = Command::new(isopod());
     prune.env("KUBECONFIG", cluster.banner_field("kubeconfig")).args(["image", "prune"]);
+    let store = cluster.data_dir().join("store");
+    let changed = || {
+        let files = fs::read_dir(&store).unwrap().flatten();
+        files.filter_map(|file| file.metadata().ok()?.modified().ok()).max()
+    };
+    let before = changed();
     std::thread::scope(|scope| {
         let pruning = scope.spawn(|| run(&mut prune, ""));
-        let log = cluster.data_dir().join("store");
-        let changed = || {
-            fs::read_dir(&log)
-                .unwrap()
-                .flatten()
-                .filter_map(|file| file.metadata().ok()?.modified().ok())
-                .max()
-        };
-        // Kills at the store's next write, which is the prune's first transaction unless a lease is renewed.
-        let before = changed();
         while changed() == before && !pruning.is_finished() {
-            std::thread::yield_now();
+            std::thread::park_timeout(Duration::from_micros(200));
         }
         cluster.kill();
+        !pruning.join().unwrap().success
+    })
+}
+
+#[test]
+fn a_kill_during_a_prune_loses_no_image() {
+    // A prune has one transaction for each repository.
+    const REPOSITORIES: u8 = 16;
+    let (mut cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let push = |cluster: &Cluster, round: u8| {
+        for number in 0..REPOSITORIES {
+            let file = variant(directory.path(), round * REPOSITORIES + number, 1);
+            cluster.isopod(&["push", &file, &format!("app{number}:v1")]).ok();
+        }
+    };
+    let list = |cluster: &Cluster| images(cluster.isopod(&["image", "list", "-o", "json"]));
+    let tagged = usize::from(REPOSITORIES);
+    push(&cluster, 0);
+    // The kill can come too early, after the renewal of a lease, or too late. Then the test tries again.
+    let was_interrupted = (1..=10).any(|round| {
+        push(&cluster, round);
+        let has_failed = kill_during_prune(&mut cluster);
+        cluster.kill_and_restart();
+        let survivors = list(&cluster);
+        for image in &survivors {
+            let reference =
+                format!("{}@{}", image["repository"].as_str().unwrap(), image["digest"].as_str().unwrap());
+            cluster.isopod(&["inspect", &reference]).ok();
+        }
+        cluster.isopod(&["image", "prune"]).ok();
+        let left = list(&cluster);
+        assert!(left.len() == tagged && left.iter().all(|image| image["tags"] == json!(["v1"])), "{left:?}");
+        has_failed && (tagged + 1..2 * tagged).contains(&survivors.len())
     });
-    cluster.kill_and_restart();
-    for image in images(cluster.isopod(&["image", "list", "-o", "json"])) {
-        let reference =
-            format!("{}@{}", image["repository"].as_str().unwrap(), image["digest"].as_str().unwrap());
-        cluster.isopod(&["inspect", &reference]).ok();
-    }
-    cluster.isopod(&["image", "prune"]).ok();
-    let left = images(cluster.isopod(&["image", "list", "-o", "json"]));
-    assert!(left.len() == 6 && left.iter().all(|image| image["tags"] == json!(["v1"])), "{left:?}");
+    assert!(was_interrupted, "no kill came between the first and the last transaction of a prune");
 }
 
 #[test]
