@@ -143,7 +143,8 @@ install_tools() {
   if ! apt_install pebble nghttp2-client || ! conda_install grpcurl grpcurl; then
     skip "tests of public listeners need pebble, h2load and micromamba" ::public_clients_
   fi
-  command -v openssl >/dev/null || apt_install openssl || skip "tests of webhooks need openssl" admission::
+  command -v openssl >/dev/null || apt_install openssl ||
+    skip "tests of webhooks and certificates need openssl" admission:: oidc::id_tokens_ ::openssl_
   install_servers ||
     skip "tests against Redis, PostgreSQL and S3 need micromamba" ::redis_server_ ::postgres_server_ ::s3_server_
   install_browser || skip "the browser test of the dashboard needs npm and Debian's chromium" ::chromium_

@@ -6,10 +6,9 @@ Writes DIRECTORY/ca.crt and prints its issuer URL. Then, for each line `ALGORITH
 prints a token. A key is published from its first use, unless its ID is `unpublished`.
 """
 
-import datetime
-import ipaddress
 import json
 import ssl
+import subprocess
 import sys
 import threading
 import time
@@ -18,8 +17,6 @@ from pathlib import Path
 from typing import Any
 
 import jwt
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 published: list[dict[str, Any]] = []
@@ -37,16 +34,9 @@ class Handler(BaseHTTPRequestHandler):
 
 
 def tls_context(directory: Path) -> ssl.SSLContext:
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name.from_rfc4514_string("CN=provider")
-    now, day = datetime.datetime.now(datetime.timezone.utc), datetime.timedelta(days=1)
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
-    names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])
-    certificate = builder.add_extension(names, critical=False).sign(key, hashes.SHA256())
-    pem = serialization.Encoding.PEM
-    (directory / "ca.crt").write_bytes(certificate.public_bytes(pem))
-    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    (directory / "tls.key").write_bytes(private)
+    # The server's certificate is its own CA, and openssl marks it as one.
+    request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=provider -addext subjectAltName=IP:127.0.0.1"
+    subprocess.run([*request.split(), "-keyout", "tls.key", "-out", "ca.crt"], cwd=directory, check=True, capture_output=True)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(directory / "ca.crt", directory / "tls.key")
     return context

@@ -65,14 +65,26 @@ impl Backends<'_> {
         command
     }
 
-    fn issue_certificate(&self) {
+    fn request_certificate(&self, arguments: &str) {
         let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2";
+        run(&mut self.command(program("openssl"), &format!("{request} {arguments}")), "").ok();
+    }
+
+    /// Replaces the servers' certificate by a self-signed one, which openssl marks as a CA. Returns it in PEM.
+    pub(super) fn self_sign(&self) -> String {
+        self.request_certificate(
+            "-subj /CN=servers -keyout server.key -out server.crt -addext subjectAltName=DNS:servers",
+        );
+        fs::read_to_string(self.directory.join("server.crt")).unwrap()
+    }
+
+    fn issue_certificate(&self) {
         for arguments in [
             "-subj /CN=authority -keyout ca.key -out ca.crt",
             "-subj /CN=servers -keyout server.key -out server.crt -CA ca.crt -CAkey ca.key \
              -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:servers",
         ] {
-            run(&mut self.command(program("openssl"), &format!("{request} {arguments}")), "").ok();
+            self.request_certificate(arguments);
         }
         fs::set_permissions(self.directory.join("server.key"), fs::Permissions::from_mode(0o600)).unwrap();
     }

@@ -48,7 +48,7 @@ fn every_interface_sees_the_same_data([spin2, spin3, wasmcloud]: &[App<'_>; 3]) 
 
 #[test]
 fn the_default_store_is_private_to_its_workload_and_outlives_a_rollout() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::shared();
     let apps = deploy_all(&cluster, "shared");
     every_interface_sees_the_same_data(&apps);
     let [spin2, _, wasmcloud] = &apps;
@@ -65,7 +65,7 @@ fn the_default_store_is_private_to_its_workload_and_outlives_a_rollout() {
     });
     assert_eq!(wasmcloud.ok(&["kv", "default", "increment", "hits"]), "2");
 
-    cluster.kubectl(&["annotate", "namespace", "default", "isopod.dev/key-value-quota=1Ki"]).ok();
+    cluster.kubectl(&["annotate", "namespace", cluster.namespace(), "isopod.dev/key-value-quota=1Ki"]).ok();
     eventually("the quota refuses a write", || {
         match spin2.call(&["kv", "default", "set", "more", &"x".repeat(2000)]) {
             (500, _) => Ok(()),
@@ -75,7 +75,7 @@ fn the_default_store_is_private_to_its_workload_and_outlives_a_rollout() {
             }
         }
     });
-    spin2.await_log("quota of namespace default");
+    spin2.await_log(&format!("quota of namespace {}", cluster.namespace()));
     assert_eq!(wasmcloud.ok(&["kv", "default", "get", "hits"]), "2");
 }
 
@@ -110,11 +110,17 @@ fn redis_server_backs_stores_and_outbound_connections() {
         wasmcloud.fails(&["kv", "default", "set", "a", "b"], "store is full");
         drop(server);
         wasmcloud.fails(&["kv", "default", "get", "a"], "store is unavailable");
+        let own = backends.self_sign();
         let _server = backends.redis();
         eventually("the store reconnects", || match wasmcloud.call(&["kv", "default", "increment", "a"]) {
             (200, _) => Ok(()),
             (_, error) => Err(error),
         });
+
+        secret(cluster, "own", &json!({"url": "rediss://servers:6380", "password": PASSWORD, "ca.crt": own}));
+        let annotations = json!({"isopod.dev/key-value-stores": "default=secret:own"});
+        let app = App::deploy(cluster, "self-signed", "spin2", &annotations, json!({}));
+        assert_eq!(app.ok(&["kv", "default", "get", "absent"]), "none");
 
         let pod = json!({"apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": "unbound", "annotations": {"isopod.dev/key-value-stores": "cache=secret:absent"}},

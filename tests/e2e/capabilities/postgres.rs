@@ -4,7 +4,7 @@ use isopod_tests::eventually;
 use serde_json::json;
 
 use super::App;
-use super::backends::{EXTERNAL, PASSWORD, WRONG_PASSWORD, isolated};
+use super::backends::{Backends, EXTERNAL, PASSWORD, WRONG_PASSWORD, isolated};
 
 /// A literal, its type, and the value that the guest receives.
 const VALUES: &[(&str, &str, &str)] = &[
@@ -93,15 +93,7 @@ fn postgres_server_is_reached_with_pooling_and_tls() {
             if state.starts_with(process.trim_end_matches(']')) { Ok(()) } else { Err(state) }
         });
 
-        let (tls, is_encrypted) = (
-            address("servers", PASSWORD, "verify-full"),
-            "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()",
-        );
-        assert_eq!(
-            spin3.ok(&["pg", &tls, is_encrypted, &backends.authority()]),
-            "[[DbValue::Boolean(true)]]"
-        );
-        spin3.fails(&["pg", &tls, is_encrypted], "pass the server's certificate authority");
+        check_certificates(&spin3, backends, &address("servers", PASSWORD, "verify-full"));
         spin3.fails(&["pg", &address("servers", WRONG_PASSWORD, "disable"), "SELECT 1"], "ConnectionFailed");
         spin3.await_log("password authentication failed for user \"app\"");
         spin3.fails(&["pg", &address(EXTERNAL, PASSWORD, "disable"), "SELECT 1"], "isopod.dev/egress");
@@ -114,5 +106,20 @@ fn postgres_server_is_reached_with_pooling_and_tls() {
             (500, error) if error.contains("ConnectionFailed") => Ok(()),
             (_, other) => Err(other),
         });
+    });
+}
+
+/// The server's certificate is verified with its CA, or with itself if it is self-signed.
+fn check_certificates(app: &App<'_>, backends: &Backends<'_>, url: &str) {
+    let is_encrypted = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
+    let (authority, yes) = (backends.authority(), "[[DbValue::Boolean(true)]]");
+    assert_eq!(app.ok(&["pg", url, is_encrypted, &authority]), yes);
+    app.fails(&["pg", url, is_encrypted], "pass the server's certificate authority");
+
+    let own = backends.self_sign();
+    app.ok(&["pg", url, "SELECT pg_reload_conf()", &authority]);
+    eventually("the new certificate is accepted", || match app.call(&["pg", url, is_encrypted, &own]) {
+        (200, body) if body == yes => Ok(()),
+        other => Err(format!("{other:?}")),
     });
 }

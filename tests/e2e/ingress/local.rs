@@ -4,12 +4,13 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 
+use isopod_tests::lan::succeeded;
 use isopod_tests::wait::WAIT_TIMEOUT;
 use isopod_tests::{Cluster, Options, eventually, run};
 use serde_json::json;
 
 use super::{Certificate, containing, ingress};
-use crate::kubectl::assert_has;
+use crate::kubectl::{HELLO, assert_has};
 
 #[test]
 fn one_node_serves_what_ingresses_name_and_refuses_bad_input() {
@@ -48,6 +49,46 @@ fn one_node_serves_what_ingresses_name_and_refuses_bad_input() {
         containing(cluster.isopod(&["why", "http://shop.test/"]).ok(), &["has scaled to zero"])
     });
     assert_has(&get(&cluster, "shop.test", "/"), &["200 OK"]);
+}
+
+/// Makes `NAME.crt` and `NAME.key`. OpenSSL 3.2 and later need an option for X.509 version 1.
+const MAKE_CERTIFICATES: &str = r#"
+for pair in windows:P-256 curve:P-521 old:P-256; do
+  name=${pair%:*}
+  openssl req -x509 -newkey ec -pkeyopt "ec_paramgen_curve:${pair#*:}" -nodes -keyout "$name.key" -out "$name.crt" \
+    -subj "/CN=$name.test" -addext "subjectAltName=DNS:$name.test"
+done
+cp windows.crt ca.crt
+sed -i '1s/^/\xef\xbb\xbf/; s/$/\r/' windows.crt windows.key
+openssl req -x509v1 -config /dev/null -key old.key -subj /CN=old.test -out old.crt ||
+  openssl req -new -key old.key -subj /CN=old.test | openssl x509 -req -signkey old.key -out old.crt
+"#;
+
+#[test]
+fn openssl_secrets_are_served_or_the_limit_is_named() {
+    let args = ["--https-listen", "127.0.0.1:0"].map(String::from).into();
+    let cluster = Cluster::with(Options { args, ..Options::default() });
+    let directory = cluster.scratch_dir();
+    run(Command::new("sh").args(["-ec", MAKE_CERTIFICATES]).current_dir(directory), "").ok();
+    cluster.isopod(&["run", &format!("{HELLO}/hello.wasm"), "--name", "shop"]).ok();
+    for name in ["windows", "curve", "old"] {
+        let read =
+            |extension: &str| std::fs::read_to_string(directory.join(format!("{name}.{extension}"))).unwrap();
+        cluster.apply(&Certificate { chain: read("crt"), key: read("key") }.secret(name));
+        cluster.apply(&ingress(name, &format!("{name}.test"), &[("/", "shop", 80)], Some(name)).to_string());
+    }
+    let to = format!("::{}", cluster.banner_field("httpsListen"));
+    eventually("files with a BOM and CRLF are served", || {
+        let args = ["-sS", "-m", "30", "--cacert", "ca.crt", "--connect-to", &to, "https://windows.test/"];
+        containing(
+            succeeded(run(Command::new("curl").args(args).current_dir(directory), ""))?,
+            &["Hello from"],
+        )
+    });
+    for (name, limit) in [("curve", "P-256 or P-384"), ("old", "version 3")] {
+        cluster.await_event(name, limit);
+        assert_has(&cluster.isopod(&["why", &format!("https://{name}.test/")]).ok(), &[limit]);
+    }
 }
 
 fn connect(cluster: &Cluster, listener: &str) -> TcpStream {
