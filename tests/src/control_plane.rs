@@ -48,6 +48,17 @@ impl Server {
         Server::run(command, data_dir, mode, ["127.0.0.1:0", "127.0.0.1:0"])
     }
 
+    /// As [`start`](Self::start), with several variables in its environment.
+    pub fn start_with_env(
+        data_dir: &Path,
+        mode: &StartMode,
+        env: &[(String, String)],
+    ) -> Result<Server, String> {
+        let mut command = Command::new(isopod());
+        command.envs(env.iter().cloned());
+        Server::run(command, data_dir, mode, ["127.0.0.1:0", "127.0.0.1:0"])
+    }
+
     /// As [`start`](Self::start), with a standard error on which writes fail as on a full disk.
     pub fn start_with_full_log(data_dir: &Path, mode: &StartMode) -> Result<Server, String> {
         let mut command = Command::new("sh");
