@@ -34,6 +34,8 @@ use std::process::ExitCode;
 
 use clap::ArgMatches;
 
+#[cfg(test)]
+pub(crate) use self::config_file::is_configuration_key;
 pub(crate) use self::config_file::matches;
 use crate::{block_on, error};
 

@@ -1,6 +1,11 @@
 //! Checks of the whole command line, and of the pages that describe it.
 
+mod annotations;
+#[cfg(all(feature = "server", target_os = "linux"))]
+mod reference;
+
 use std::any::TypeId;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{Arg, Command, CommandFactory as _};
@@ -25,6 +30,29 @@ fn built() -> Command {
     let mut root = Cli::command();
     root.build();
     root
+}
+
+/// The Rust source of the product, without its tests.
+fn product_source() -> String {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut pending =
+        ["base", "spec", "raft-store", "control", "node", "cli"].map(|top| root.with_file_name(top)).to_vec();
+    let mut source = String::new();
+    while let Some(path) = pending.pop() {
+        let name = path.file_stem().unwrap();
+        if ["tests", "simulation", "node_modules", "target", "templates"]
+            .iter()
+            .any(|skipped| name == *skipped)
+        {
+            continue;
+        }
+        if path.is_dir() {
+            pending.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            source += std::fs::read_to_string(&path).unwrap().split("\nmod tests {").next().unwrap();
+        }
+    }
+    source
 }
 
 #[test]

@@ -95,6 +95,12 @@ fn find<'a>(command: &'a Command, key: &str) -> anyhow::Result<&'a Arg> {
     })
 }
 
+/// Whether the command's configuration file may have this key.
+#[cfg(test)]
+pub(crate) fn is_configuration_key(command: &Command, key: &str) -> bool {
+    find(command, key).is_ok()
+}
+
 fn flag_arguments(flag: &Arg, key: &str, value: &Value) -> anyhow::Result<Vec<String>> {
     if !flag.get_action().takes_values() {
         let is_set = value.as_bool().context("expected true or false")?;
