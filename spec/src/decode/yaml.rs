@@ -8,6 +8,7 @@ mod tests;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::ops::Range;
 
 use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, StrInput, options};
@@ -21,7 +22,7 @@ const MAX_YAML_DEPTH: usize = 100;
 /// The JSON may be this many times as large as the YAML, plus [`FREE_GROWTH_BYTES`].
 const MAX_GROWTH: usize = 8;
 const FREE_GROWTH_BYTES: usize = 1 << 20;
-/// How many bytes may be parsed again in total because a comment had no space before it.
+/// How many bytes may be parsed again in total, after edits where Kubernetes' parser differs from the specification.
 const MAX_REPARSED_BYTES: usize = 8 << 20;
 
 /// Converts the YAML document of a request body to JSON. JSON is returned unchanged. A duplicate key is kept, for
@@ -94,29 +95,43 @@ fn convert(text: &str) -> Result<Vec<(usize, Vec<u8>)>, DecodeError> {
         let result = converter.documents();
         let line = converter.line;
         drop(converter);
-        let error = match result {
+        reparsed += text.len();
+        let (range, replacement) = match result {
             Ok(documents) => return Ok(documents),
             Err(Failure::Content(message)) => return Err(error_at(line, message)),
-            Err(Failure::Syntax(error)) => error,
-        };
-        // Kubernetes accepts `"a"# comment`, which the YAML specification and so the parser do not.
-        let at = error.marker().byte_offset().filter(|at| text.as_bytes().get(*at) == Some(&b'#'));
-        reparsed += text.len();
-        match (error.kind(), at) {
-            (ErrorKind::CommentNotSeparated, Some(at)) if reparsed <= MAX_REPARSED_BYTES => {
-                text.to_mut().insert(at, ' ');
+            Err(Failure::TrailingColon(range, scalar)) if reparsed <= MAX_REPARSED_BYTES => {
+                (range, Value::String(scalar).to_string())
             }
-            _ => return Err(error_at(error.marker().line(), error.info())),
-        }
+            Err(Failure::TrailingColon(..)) => {
+                return Err(error_at(line, "quote a value that ends with a colon"));
+            }
+            Err(Failure::Syntax(error)) => repair(&text, &error)
+                .filter(|_| reparsed <= MAX_REPARSED_BYTES)
+                .ok_or_else(|| error_at(error.marker().line(), error.info()))?,
+        };
+        text.to_mut().replace_range(range, &replacement);
+    }
+}
+
+/// The edit that makes valid YAML of `"a"# comment` or `[cat, -]`, which only Kubernetes' parser accepts.
+fn repair(text: &str, error: &ScanError) -> Option<(Range<usize>, String)> {
+    let at = error.marker().byte_offset()?;
+    match (error.kind(), text.as_bytes().get(at)?) {
+        (ErrorKind::CommentNotSeparated, b'#') => Some((at..at, " ".to_owned())),
+        (ErrorKind::PlainScalarStartsWithDashFlowIndicator, b'-') => Some((at..at + 1, "'-'".to_owned())),
+        _ => None,
     }
 }
 
 enum Failure {
     Syntax(ScanError),
+    /// In `[a:]`, Kubernetes reads the string `a:` and the specification a mapping. Has the string and its place.
+    TrailingColon(Range<usize>, String),
     Content(&'static str),
 }
 
 struct Converter<'t> {
+    text: &'t str,
     parser: Parser<'t, StrInput<'t>>,
     /// The line of the latest event.
     line: usize,
@@ -131,6 +146,7 @@ impl<'t> Converter<'t> {
     fn new(text: &'t str) -> Self {
         let options = options! { emit_comments: false, block_scalar_eof_without_line_feed: true };
         Converter {
+            text,
             parser: Parser::new_from_str_with_options(text, options),
             line: 1,
             json: Vec::new(),
@@ -160,6 +176,15 @@ impl<'t> Converter<'t> {
         let next = self.parser.next().ok_or(Failure::Content("unexpected end of input"))?;
         let (event, span) = next.map_err(Failure::Syntax)?;
         self.line = span.start.line();
+        if let Event::Scalar(scalar, ScalarStyle::Plain, ..) = &event
+            && let Some((start, end)) = span.start.byte_offset().zip(span.end.byte_offset())
+            && let Some(rest) = self.text.get(end..).filter(|_| start < end)
+            && let Some(after) = rest.trim_start_matches(' ').strip_prefix(':')
+            && after.starts_with([',', ']', '}'])
+        {
+            let suffix = &rest[..rest.len() - after.len()];
+            return Err(Failure::TrailingColon(start..end + suffix.len(), format!("{scalar}{suffix}")));
+        }
         Ok(event)
     }
 

@@ -32,6 +32,25 @@ fn documents_become_json_in_their_own_order() {
     }
 }
 
+/// The expected values are kubectl's.
+#[test]
+fn indicators_are_plain_text_where_kubectl_takes_them_so() {
+    for (yaml, expected) in [
+        ("[cat, -]", r#"["cat","-"]"#),
+        ("[-, ä, -,--]", r#"["-","ä","-","--"]"#),
+        ("{k: -, -: a}", r#"{"k":"-","-":"a"}"#),
+        ("[a:, b :, c:d, e: f]", r#"["a:","b :","c:d",{"e":"f"}]"#),
+        ("{k: a:}", r#"{"k":"a:"}"#),
+        ("- -a\n- ?a\n- :a\n- a:,", r#"["-a","?a",":a","a:,"]"#),
+        (
+            "[a -, a#, a &, a *, a !, a |, a >, a %, a @, a `, =]",
+            r#"["a -","a#","a &","a *","a !","a |","a >","a %","a @","a `","="]"#,
+        ),
+    ] {
+        assert_eq!(json(yaml), expected, "{yaml}");
+    }
+}
+
 #[test]
 fn scalars_are_read_as_upstreams_library_reads_them() {
     for (scalar, expected) in [
