@@ -127,7 +127,7 @@ pub fn duration_nanos(text: &str) -> Option<i64> {
         rest = after.trim_start();
     }
     let is_empty = text.trim_start_matches(['-', '+']).is_empty();
-    (!is_empty && nanos < i64::MAX as f64).then_some((sign * nanos) as i64)
+    (!is_empty && nanos < i64::MAX as f64).then_some((sign * nanos).round() as i64)
 }
 
 fn is_hex_color(text: &str) -> bool {

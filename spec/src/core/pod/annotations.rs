@@ -6,16 +6,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::egress::{Egress, InvalidEgressRule};
+use crate::apiextensions::duration_nanos;
 use crate::field_error::{FieldErrors, Path};
 
 /// Requests that one instance serves before it is replaced. If absent or 1, each request gets a fresh instance.
 pub const INSTANCE_REQUESTS: &str = "isopod.dev/instance-requests";
 /// Requests that one instance handles concurrently. Default: 1.
 pub const INSTANCE_CONCURRENCY: &str = "isopod.dev/instance-concurrency";
-/// Seconds that an idle instance is kept. Default: 60.
+/// How long an idle instance is kept, in seconds or as a duration such as `1m30s`. Default: 60.
 pub const INSTANCE_IDLE: &str = "isopod.dev/instance-idle-seconds";
-/// Seconds that a request to an HTTP component may take, including its response body. If absent, only the wait for the
-/// response head is limited.
+/// How long a request to an HTTP component may take, including its response body, in the form of [`INSTANCE_IDLE`]. If
+/// absent, only the wait for the response head is limited.
 pub const REQUEST_TIMEOUT: &str = "isopod.dev/request-timeout-seconds";
 /// Hosts outside the cluster that the pod may reach, as `api.example.com:443,*.example.org`. If absent, only those that
 /// its node allows for all pods.
@@ -24,7 +25,7 @@ pub const EGRESS: &str = "isopod.dev/egress";
 const REQUESTS_MAX: u32 = 1_000_000;
 const CONCURRENCY_MAX: u32 = 256;
 const IDLE_MAX: u32 = 3600;
-const IDLE_DEFAULT: u32 = 60;
+const IDLE_DEFAULT: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT_MAX: u32 = 86_400;
 
 /// An object's annotations.
@@ -63,13 +64,14 @@ pub struct BadAnnotation {
 pub fn instances(annotations: Option<&Annotations>) -> Result<Instances, BadAnnotation> {
     let requests = number(annotations, INSTANCE_REQUESTS, REQUESTS_MAX)?.unwrap_or(1);
     let at_a_time = number(annotations, INSTANCE_CONCURRENCY, CONCURRENCY_MAX)?;
-    let idle = number(annotations, INSTANCE_IDLE, IDLE_MAX)?;
+    let idle = time(annotations, INSTANCE_IDLE, IDLE_MAX)?;
     if requests == 1 {
         // These settings apply only to reused instances.
-        let unused = [(INSTANCE_CONCURRENCY, at_a_time), (INSTANCE_IDLE, idle)];
-        if let Some((annotation, _)) =
-            unused.into_iter().find(|(_, value)| value.is_some_and(|value| value > 1))
-        {
+        let unused = [
+            (INSTANCE_CONCURRENCY, at_a_time > Some(1)),
+            (INSTANCE_IDLE, idle > Some(Duration::from_secs(1))),
+        ];
+        if let Some((annotation, _)) = unused.into_iter().find(|(_, is_set)| *is_set) {
             let detail = format!("has no effect unless {INSTANCE_REQUESTS} is more than 1");
             return Err(BadAnnotation { annotation, detail });
         }
@@ -78,14 +80,30 @@ pub fn instances(annotations: Option<&Annotations>) -> Result<Instances, BadAnno
     Ok(Instances::Reused(Reuse {
         requests,
         at_a_time: at_a_time.unwrap_or(1),
-        idle: Duration::from_secs(idle.unwrap_or(IDLE_DEFAULT).into()),
+        idle: idle.unwrap_or(IDLE_DEFAULT),
     }))
 }
 
 /// The request timeout that a pod's annotations set.
 pub fn request_timeout(annotations: Option<&Annotations>) -> Result<Option<Duration>, BadAnnotation> {
-    let seconds = number(annotations, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX)?;
-    Ok(seconds.map(|seconds| Duration::from_secs(seconds.into())))
+    time(annotations, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX)
+}
+
+/// A number of seconds, or a duration in Go's syntax.
+fn time(
+    annotations: Option<&Annotations>,
+    annotation: &'static str,
+    seconds_max: u32,
+) -> Result<Option<Duration>, BadAnnotation> {
+    number(annotations, annotation, seconds_max)
+        .map(|seconds| seconds.map(|seconds| Duration::from_secs(seconds.into())))
+        .or_else(|error| {
+            let nanos = annotations.and_then(|all| duration_nanos(all.get(annotation)?)?.try_into().ok());
+            let range = Duration::from_secs(1)..=Duration::from_secs(seconds_max.into());
+            let time = nanos.map(Duration::from_nanos).filter(|time| range.contains(time));
+            let detail = format!("{}, or a duration in that range of seconds, such as 1m30s", error.detail);
+            time.map(Some).ok_or(BadAnnotation { annotation, detail })
+        })
 }
 
 /// The hosts outside the cluster that a pod's annotations let it reach.
@@ -159,8 +177,8 @@ mod tests {
             timeout.ok().flatten().map(|timeout| timeout.as_secs())
         };
         assert_eq!(
-            ["1", "86400", "0", "86401", "5s"].map(seconds),
-            [Some(1), Some(86_400), None, None, None]
+            ["1", "86400", "1m30s", "0", "86401", "500ms", "25h", "-5s"].map(seconds),
+            [Some(1), Some(86_400), Some(90), None, None, None, None, None]
         );
         assert_eq!(request_timeout(None), Ok(None));
     }
