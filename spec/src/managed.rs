@@ -30,7 +30,7 @@ pub use self::entries::{Entry, Managed, Operation};
 pub use self::set::{FieldSet, Node};
 pub use self::shape::ItemError;
 use self::shape::Shape;
-use crate::resource::Target;
+use crate::resource::{Target, Update};
 use crate::schema::MessageRef;
 
 /// Maximum number of separate Update entries, as upstream.
@@ -78,16 +78,7 @@ impl<'a> Writer<'a> {
     }
 
     fn subresource(&self) -> &'static str {
-        match self.target {
-            Target::Main | Target::Binding | Target::Finalize => "",
-            Target::Status => "status",
-            Target::RESIZE if self.schema.is_some_and(|schema| schema.name() == "io.k8s.api.core.v1.Pod") => {
-                "resize"
-            }
-            Target::Scale => "scale",
-            Target::Approval => "approval",
-            Target::EphemeralContainers => "ephemeralcontainers",
-        }
+        if self.is_tracked() { Update::new(self.target, self.schema).subresource() } else { "" }
     }
 
     /// Whether this write is tracked. As upstream, the scheduler's and the namespace controller's decisions have no

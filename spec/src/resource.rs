@@ -26,6 +26,7 @@ mod kind;
 mod locate;
 mod part;
 mod stored;
+mod update;
 pub mod write;
 
 pub use declaration::{
@@ -37,6 +38,8 @@ pub use stored::{
     STORED_PREFIX, Split, join, metadata, plain_metadata, same_but_for_metadata, split, text_at, visit_labels,
 };
 pub(crate) use stored::{encode as encode_stored, encode_parts};
+#[doc(hidden)]
+pub use update::Update;
 
 /// Which part of an object an update writes; everything else is kept as stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -243,8 +246,16 @@ impl dyn Object {
 }
 
 /// An object of a built-in kind.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Typed<T>(pub T);
+
+impl<T: fmt::Debug> fmt::Debug for Typed<T> {
+    // Not inlined, like `boxed_clone`, so that other crates use this crate's copy for each kind.
+    #[inline(never)]
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Typed").field(&self.0).finish()
+    }
+}
 
 impl<T: Resource> Typed<T> {
     fn same_kind(object: &dyn Object) -> &T {
@@ -329,6 +340,7 @@ impl<T: Resource> Object for Typed<T> {
         stored::encode(&self.0)
     }
 
+    #[inline(never)]
     fn boxed_clone(&self) -> Box<dyn Object> {
         Box::new(self.clone())
     }

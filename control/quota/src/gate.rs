@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use isopod_raft_store::{Compare, Op, Revision, Snapshot, Store, Txn};
 use isopod_spec::quantity::Amount;
-use isopod_spec::resource::Target;
+use isopod_spec::resource::Update;
 use isopod_spec::status::Status;
 use isopod_storage::admission::{Quota, Request};
 use isopod_storage::objects::{propose_failed, read_failed};
@@ -76,7 +76,7 @@ impl Gate {
         let may_raise_usage = match request.old {
             None => request.kind.namespaced(),
             Some(_) => {
-                matches!(request.target, Target::Main | Target::RESIZE)
+                matches!(Update::new(request.target, request.kind.message()), Update::Main | Update::Resize)
                     && [PODS, SERVICES, CLAIMS].contains(&request.kind.root())
             }
         };
@@ -165,7 +165,8 @@ impl Account {
         let (now, mut charges) = (Timestamp::now(), Vec::new());
         for limit in &self.limits {
             let enters = limit.selects(new) && !old.as_ref().is_some_and(|old| limit.selects(old));
-            let is_resized = limit.selects(new) && request.target == Target::RESIZE;
+            let is_resized =
+                limit.selects(new) && Update::new(request.target, request.kind.message()) == Update::Resize;
             if let Some(pod) = request.object.get::<Pod>().filter(|_| enters || is_resized) {
                 limit.check_stated(pod)?;
             }

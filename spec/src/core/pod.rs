@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::field_error::{FieldErrors, Path};
-use crate::resource::{Declaration, Part, Resource, Subresource, Target};
+use crate::resource::{Declaration, Part, Resource, Subresource, Target, Update};
 use crate::table::{Cell, Column, RowCondition};
 
 pub mod annotations;
@@ -128,12 +128,12 @@ impl Resource for Pod {
     }
 
     fn prepare_update(&mut self, old: &Self, target: Target) {
-        match target {
+        match Update::of_pod(target) {
             // Binding writes a node into the spec and a condition into the status.
-            Target::Binding => return,
-            Target::EphemeralContainers => return ephemeral::reset_other_fields(self, old),
-            Target::RESIZE => return resize::reset_other_fields(self, old),
-            Target::Status => {}
+            Update::Binding => return,
+            Update::EphemeralContainers => return ephemeral::reset_other_fields(self, old),
+            Update::Resize => return resize::reset_other_fields(self, old),
+            Update::Status => {}
             _ => {
                 if let Some((spec, old)) = self.spec.as_mut().zip(old.spec.as_ref()) {
                     update::keep_admitted(spec, old);
@@ -173,12 +173,12 @@ impl Resource for Pod {
 
     fn validate_change(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
         stores::validate_change(&self.metadata, &old.metadata, errors);
-        match target {
-            Target::Main if self.spec == old.spec => return validate_annotations(self, errors),
-            Target::Main | Target::RESIZE => self.validate(errors),
+        match Update::of_pod(target) {
+            Update::Main if self.spec == old.spec => return validate_annotations(self, errors),
+            Update::Main | Update::Resize => self.validate(errors),
             _ => {}
         }
-        update::step(self, old, target, errors);
+        update::step(self, old, Update::of_pod(target), errors);
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use isopod_raft_store::{Compare, Entry, Op, Snapshot, Txn};
-use isopod_spec::resource::{self, Handler, Kind, Object, Target, write};
+use isopod_spec::resource::{self, Kind, Object, Target, write};
 use isopod_spec::status::Status;
 
 use super::chain::{Attributes, Operation, Phases};
@@ -31,13 +31,7 @@ pub struct Change<'a> {
 impl<'a> Change<'a> {
     fn attributes(&self) -> Attributes<'a> {
         let Change { kind, namespace, name, target, commit } = *self;
-        let declared = || kind.subresources.iter().find(|own| own.handler == Handler::Part(target));
-        let subresource = match target {
-            Target::Main => "",
-            Target::Scale => declared().map_or("scale", |own| own.name),
-            Target::Binding => "binding",
-            _ => declared().map_or("", |own| own.name),
-        };
+        let subresource = resource::Update::new(target, kind.message()).subresource();
         Attributes { kind, subresource, operation: Operation::Update, namespace, name, commit }
     }
 }

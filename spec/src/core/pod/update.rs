@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{SPEC, ephemeral, resize};
 use crate::field_error::{FieldErrors, Path};
-use crate::resource::Target;
+use crate::resource::Update;
 use crate::validation;
 
 const UPDATABLE: &str = "pod updates may not change fields other than `spec.containers[*].image`,\
@@ -42,13 +42,13 @@ pub(super) fn keep_admitted(spec: &mut PodSpec, old: &PodSpec) {
 }
 
 /// Validates an update from `old` to `new`.
-pub(super) fn step(new: &Pod, old: &Pod, target: Target, errors: &mut FieldErrors) {
+pub(super) fn step(new: &Pod, old: &Pod, target: Update, errors: &mut FieldErrors) {
     let (Some(spec), Some(old_spec)) = (&new.spec, &old.spec) else { return };
     match target {
-        Target::Main => main(spec, old_spec, errors),
-        Target::EphemeralContainers => ephemeral::step(spec, old_spec, errors),
-        Target::RESIZE => resize::step(spec, old_spec, errors),
-        Target::Status => {
+        Update::Main => main(spec, old_spec, errors),
+        Update::EphemeralContainers => ephemeral::step(spec, old_spec, errors),
+        Update::Resize => resize::step(spec, old_spec, errors),
+        Update::Status => {
             addresses(new, old, errors);
             let nominated = new.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
             if let Some(name) = nominated.filter(|name| !name.is_empty()) {
