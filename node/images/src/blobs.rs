@@ -63,7 +63,7 @@ impl Blobs {
         let text = serde_json::to_vec(image)?;
         let partial = self.partial();
         tokio::fs::write(&partial, text).await?;
-        tokio::fs::rename(&partial, self.reference(&image.reference)).await
+        isopod_fs::rename_unsynced(&partial, &self.reference(&image.reference))
     }
 
     /// The paths of all blobs.
@@ -93,7 +93,7 @@ impl Blobs {
         let mut file = tokio::fs::File::create(&partial).await.map_err(WriteError::Disk)?;
         let cleanup = RemoveOnDrop(&partial);
         let size = receive(&mut file, digest, stream, limit).await?;
-        tokio::fs::rename(&partial, &path).await.map_err(WriteError::Disk)?;
+        isopod_fs::rename_unsynced(&partial, &path).map_err(WriteError::Disk)?;
         std::mem::forget(cleanup);
         Ok(size)
     }
@@ -125,7 +125,7 @@ impl Blobs {
 
     /// The path of the file that stores a reference's resolution.
     pub(crate) fn reference(&self, reference: &str) -> PathBuf {
-        let name = format!("{}.json", hex(&Sha256::digest(reference.as_bytes())));
+        let name = format!("{}.json", hex::encode(Sha256::digest(reference.as_bytes())));
         self.directory.join("references").join(name)
     }
 
@@ -179,15 +179,11 @@ where
         file.write_all(&piece).await.map_err(WriteError::Disk)?;
     }
     file.flush().await.map_err(WriteError::Disk)?;
-    let found = format!("sha256:{}", hex(&hash.finalize()));
+    let found = format!("sha256:{}", hex::encode(hash.finalize()));
     if found == digest { Ok(size) } else { Err(WriteError::Digest { expected: digest.to_owned(), found }) }
 }
 
 /// `sha256:…` of these bytes.
 pub(crate) fn digest_of(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex(&Sha256::digest(bytes)))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }

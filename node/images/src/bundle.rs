@@ -132,7 +132,7 @@ impl Pull<'_> {
         let description = serde_json::to_vec(&bundle).map_err(io::Error::from).map_err(disk)?;
         fs::write(partial.join(DESCRIPTION), description).map_err(disk)?;
         crate::tree::sync(&partial).await.map_err(disk)?;
-        match fs::rename(&partial, &bundle.directory) {
+        match isopod_fs::rename_unsynced(&partial, &bundle.directory) {
             // Containers may be using the one from an earlier pull, which has the same contents.
             Err(_) if bundle.directory.exists() => {}
             other => other.map_err(disk)?,

@@ -8,9 +8,9 @@ use futures::{StreamExt, TryStreamExt};
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
-use oci_client::Reference;
 
 use crate::distribution::{MANIFEST_BYTES, MANIFEST_TYPES, RegistryError};
+use crate::reference::Reference;
 
 pub(crate) struct ClusterRegistry {
     client: kube::Client,
@@ -22,8 +22,8 @@ impl ClusterRegistry {
     }
 
     pub(crate) async fn manifest(&self, image: &Reference) -> Result<Bytes, RegistryError> {
-        let name = image.digest().or(image.tag()).unwrap_or("latest");
-        let path = format!("/v2/{}/manifests/{name}", image.repository());
+        let name = image.manifest_name();
+        let path = format!("/v2/{}/manifests/{name}", image.repository);
         let response = self.get(&path, &MANIFEST_TYPES.join(", ")).await?;
         let body = Limited::new(response.into_body(), MANIFEST_BYTES);
         Ok(body.collect().await.map_err(RegistryError::Other)?.to_bytes())
@@ -34,7 +34,7 @@ impl ClusterRegistry {
         image: &Reference,
         digest: &str,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
-        let path = format!("/v2/{}/blobs/{digest}", image.repository());
+        let path = format!("/v2/{}/blobs/{digest}", image.repository);
         let response = self.get(&path, "*/*").await.map_err(|error| match error {
             // Its manifest was found, so the blob is lost or damaged.
             RegistryError::NotFound => RegistryError::Other(

@@ -8,11 +8,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use isopod_node_pod::state::spec;
 use k8s_openapi::api::core::v1::Pod;
-use oci_client::Reference;
 use serde::Deserialize;
 use thiserror::Error;
 
 use crate::reference;
+use crate::reference::Reference;
 
 /// A pod's `imagePullSecrets`, and the logins that they contain.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -152,12 +152,12 @@ impl Login {
 
     fn is_for(&self, image: &Reference) -> bool {
         let (patterns, wanted_port) = labels_and_port(&self.host);
-        let (labels, port) = labels_and_port(image.registry());
+        let (labels, port) = labels_and_port(&image.registry);
         let host_fits = port == wanted_port
             && labels.len() == patterns.len()
             && patterns.iter().zip(labels).all(|(pattern, label)| fits(pattern, label));
-        (host_fits || self.host == canonical_host(image.registry()))
-            && image.repository().starts_with(&self.path)
+        (host_fits || self.host == canonical_host(&image.registry))
+            && image.repository.starts_with(&self.path)
     }
 }
 

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::{self, Seek};
 use std::sync::Arc;
 
-use oci_client::manifest::{OciImageManifest, OciManifest};
 use thiserror::Error;
 
+use crate::manifest::{OciImageManifest, OciManifest};
 use crate::pull::Pull;
 use crate::{CLUSTER_REGISTRY, Credentials, ImageError, Images, Login, archive, lock, reference};
 
@@ -65,7 +65,7 @@ impl Images {
     /// Whether the node fetches this image for the daemon.
     pub fn loads(&self, name: &str) -> bool {
         reference::parse(name).is_ok_and(|image| {
-            image.registry() == CLUSTER_REGISTRY || self.inner.registries.of(image.registry()).changes_route()
+            image.registry == CLUSTER_REGISTRY || self.inner.registries.of(&image.registry).changes_route()
         })
     }
 
@@ -111,7 +111,7 @@ impl Images {
             return Ok(Ok(known));
         }
         // A slow external registry must not hold up the cluster's own images.
-        let permits = &self.inner.archives[usize::from(parsed.registry() != CLUSTER_REGISTRY)];
+        let permits = &self.inner.archives[usize::from(parsed.registry != CLUSTER_REGISTRY)];
         let _permit = permits.acquire().await.expect("the semaphore is never closed");
         let tar = pull.archive(&manifest, &loaded).await?;
         let taken = daemon.take(&loaded, tar).await;
@@ -158,9 +158,7 @@ impl Pull<'_> {
         };
         let fits = index.manifests.iter().find(|entry| {
             let platform = entry.platform.as_ref();
-            platform.is_some_and(|platform| {
-                platform.os.to_string() == "linux" && platform.architecture.to_string() == architecture
-            })
+            platform.is_some_and(|platform| platform.os == "linux" && platform.architecture == architecture)
         });
         let none = || ImageError::Registry {
             image: self.name.to_owned(),
@@ -168,7 +166,7 @@ impl Pull<'_> {
                 .into(),
         };
         let digest = fits.ok_or_else(none)?.digest.clone();
-        match self.named_manifest(&self.parsed.clone_with_digest(digest)).await? {
+        match self.named_manifest(&self.parsed.with_digest(digest)).await? {
             (OciManifest::Image(manifest), digest) => Ok((manifest, digest)),
             (OciManifest::ImageIndex(_), _) => Err(none()),
         }

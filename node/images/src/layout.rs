@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use isopod_spec::artifact::{is_wasm_layer, wasm_rank};
-use oci_client::manifest::{
+use serde::Deserialize;
+
+use crate::manifest::{
     IMAGE_CONFIG_MEDIA_TYPE, IMAGE_DOCKER_CONFIG_MEDIA_TYPE, IMAGE_DOCKER_LAYER_GZIP_MEDIA_TYPE,
     IMAGE_DOCKER_LAYER_TAR_MEDIA_TYPE, IMAGE_LAYER_GZIP_MEDIA_TYPE, IMAGE_LAYER_MEDIA_TYPE, OciDescriptor,
     OciImageIndex, OciImageManifest,
 };
-use serde::Deserialize;
 
 /// A layer of a file system.
 #[derive(Clone, Debug, PartialEq)]
@@ -118,8 +119,8 @@ pub(crate) fn choose(index: &OciImageIndex) -> Result<String, LayoutError> {
     let mut found: Option<(usize, &str)> = None;
     for entry in &index.manifests {
         let Some(platform) = &entry.platform else { continue };
-        let (os, architecture) = (platform.os.to_string(), platform.architecture.to_string());
-        match wasm_rank(&os, &architecture) {
+        let (os, architecture) = (&platform.os, &platform.architecture);
+        match wasm_rank(os, architecture) {
             Some(rank) if found.is_none_or(|(best, _)| rank < best) => found = Some((rank, &entry.digest)),
             Some(_) => {}
             None => others.push(format!("{os}/{architecture}")),

@@ -6,6 +6,7 @@
 //!
 //! An image that was pulled with a secret is available only to pods that name that secret. Other pods must
 //! authenticate to the registry again.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests have their own clients and servers"))]
 
 pub mod archive;
 mod blobs;
@@ -17,6 +18,7 @@ pub mod daemon;
 mod distribution;
 mod layer;
 mod layout;
+mod manifest;
 mod mirrors;
 mod permits;
 mod pull;
@@ -25,7 +27,7 @@ mod redirects;
 mod reference;
 mod registries;
 mod remote;
-mod tls;
+
 mod tree;
 mod unused;
 
@@ -37,7 +39,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use isopod_node_client::coalesce::Coalesce;
-use isopod_node_pod::errors::chain;
+use isopod_retry::chain;
 pub use isopod_spec::artifact::CLUSTER_REGISTRY;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -67,7 +69,7 @@ const ARCHIVES: usize = 2;
 
 /// The registry host of `image`; empty if the reference is invalid.
 pub fn registry_of(image: &str) -> String {
-    reference::parse(image).map(|parsed| parsed.registry().to_owned()).unwrap_or_default()
+    reference::parse(image).map(|parsed| parsed.registry).unwrap_or_default()
 }
 
 /// Rejects an invalid image reference.
@@ -185,7 +187,7 @@ impl PullPolicy {
             Some("Never") => Self::Never,
             Some("IfNotPresent") => Self::IfNotPresent,
             _ if reference::parse(image)
-                .is_ok_and(|parsed| parsed.digest().is_none() && parsed.tag() == Some("latest")) =>
+                .is_ok_and(|parsed| parsed.digest.is_none() && parsed.tag.as_deref() == Some("latest")) =>
             {
                 Self::Always
             }
@@ -304,8 +306,6 @@ impl Images {
 
     /// As [`Images::open`], with settings for external registries.
     pub fn open_with(config: Config, client: kube::Client, registries: Registries) -> io::Result<Self> {
-        // The HTTP client needs a process-wide crypto provider. One that is already installed is fine.
-        rustls::crypto::ring::default_provider().install_default().ok();
         let (trees, blobs) = (Trees::open(&config.folder)?, Blobs::open(config.folder)?);
         let known =
             blobs.references()?.into_iter().map(|image| (image.reference.clone(), Arc::new(image))).collect();

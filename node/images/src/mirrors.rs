@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use isopod_node_pod::errors::chain;
-use oci_client::Reference;
+use isopod_retry::chain;
 
 use crate::Images;
 use crate::credentials::{Credentials, Login};
 use crate::distribution::RegistryError;
+use crate::reference::Reference;
 use crate::remote::{RemoteRegistry, Source};
 
 /// The sources of one image, for one pull.
@@ -33,7 +33,7 @@ struct AllFailed {
 impl Images {
     /// The pod's logins for an image, then the node's.
     pub(crate) async fn logins_for(&self, image: &Reference, credentials: &Credentials) -> Vec<Login> {
-        let own = self.inner.registries.of(image.registry()).login(image.registry()).await;
+        let own = self.inner.registries.of(&image.registry).login(&image.registry).await;
         credentials.matching(image).into_iter().chain(own).collect()
     }
 }
@@ -49,22 +49,21 @@ impl Mirrored {
         let open = |source: Source<'_>| {
             RemoteRegistry::new(source, &inner.registries, inner.rate_limits.clone(), inner.timeouts)
         };
-        for mirror in inner.registries.of(image.registry()).mirrors {
+        for mirror in inner.registries.of(&image.registry).mirrors {
             let (host, repository) = match mirror.split_once('/') {
-                Some((host, prefix)) => (host, format!("{prefix}/{}", image.repository())),
-                None => (mirror.as_str(), image.repository().to_owned()),
+                Some((host, prefix)) => (host, format!("{prefix}/{}", image.repository)),
+                None => (mirror.as_str(), image.repository.clone()),
             };
             let logins = Vec::from_iter(inner.registries.of(host).login(host).await);
-            sources.push(open(Source { host, repository, logins, mirror_of: Some(image.registry()) })?);
+            sources.push(open(Source { host, repository, logins, mirror_of: Some(&image.registry) })?);
         }
-        let (repository, logins) =
-            (image.repository().to_owned(), images.logins_for(image, credentials).await);
-        sources.push(open(Source { host: image.resolve_registry(), repository, logins, mirror_of: None })?);
+        let (repository, logins) = (image.repository.clone(), images.logins_for(image, credentials).await);
+        sources.push(open(Source { host: image.api_host(), repository, logins, mirror_of: None })?);
         Ok(Self { sources, current: AtomicUsize::new(0) })
     }
 
     pub(crate) async fn manifest(&self, image: &Reference) -> Result<Bytes, RegistryError> {
-        let name = image.digest().or(image.tag()).unwrap_or("latest");
+        let name = image.manifest_name();
         self.first(|source| Box::pin(source.manifest(name))).await
     }
 

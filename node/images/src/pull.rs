@@ -7,8 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use oci_client::Reference;
-use oci_client::manifest::{OciDescriptor, OciImageManifest, OciManifest};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::blobs::{WriteError, digest_of};
@@ -16,8 +14,10 @@ use crate::cluster::ClusterRegistry;
 use crate::distribution::{MANIFEST_BYTES, RegistryError};
 use crate::layer::LAYERS_MAX;
 use crate::layout::{self, ImageConfig, LayoutError, Process};
+use crate::manifest::{OciDescriptor, OciImageManifest, OciManifest};
 use crate::mirrors::Mirrored;
 use crate::permits::PullPermit;
+use crate::reference::Reference;
 use crate::{CLUSTER_REGISTRY, Credentials, Image, ImageError, Images, lock};
 
 pub(crate) enum Registry<'a> {
@@ -67,7 +67,7 @@ impl Images {
 
     /// Waits for a permit to pull from the registry.
     pub(crate) async fn pull_permit(&self, parsed: &Reference) -> PullPermit<'_> {
-        self.inner.slots.acquire(parsed.registry()).await
+        self.inner.slots.acquire(&parsed.registry).await
     }
 
     /// Waits for a permit to hold a module in memory. The holder must not wait for a registry.
@@ -81,7 +81,7 @@ impl Images {
         parsed: &'a Reference,
         credentials: &Credentials,
     ) -> Result<Pull<'a>, ImageError> {
-        let registry = if parsed.registry() == CLUSTER_REGISTRY {
+        let registry = if parsed.registry == CLUSTER_REGISTRY {
             Registry::Cluster(&self.inner.cluster)
         } else {
             let registry = Box::pin(Mirrored::new(self, parsed, credentials)).await;
@@ -130,7 +130,7 @@ impl Images {
 impl Pull<'_> {
     /// The image ID: the repository and `digest`.
     pub(crate) fn id_of(&self, digest: &str) -> String {
-        format!("{}/{}@{digest}", self.parsed.registry(), self.parsed.repository())
+        format!("{}/{}@{digest}", self.parsed.registry, self.parsed.repository)
     }
 
     /// The pull secret used for the last request to the registry.
@@ -151,7 +151,7 @@ impl Pull<'_> {
             OciManifest::ImageIndex(index) => index,
         };
         let chosen = layout::choose(&index).map_err(|problem| self.problem(problem))?;
-        match self.named_manifest(&self.parsed.clone_with_digest(chosen)).await? {
+        match self.named_manifest(&self.parsed.with_digest(chosen)).await? {
             (OciManifest::Image(manifest), _) => Ok((manifest, digest)),
             (OciManifest::ImageIndex(_), _) => {
                 Err(self.problem(LayoutError::Unclear("its index points to another index".to_owned())))
@@ -165,7 +165,7 @@ impl Pull<'_> {
     ) -> Result<(OciManifest, String), ImageError> {
         let bytes = self.registry.manifest(reference).await.map_err(|error| self.refused(error))?;
         let digest = digest_of(&bytes);
-        if let Some(expected) = reference.digest().filter(|expected| *expected != digest) {
+        if let Some(expected) = reference.digest.as_deref().filter(|expected| *expected != digest) {
             return Err(
                 self.untrue(format!("digest mismatch for manifest: expected {expected}, got {digest}"))
             );

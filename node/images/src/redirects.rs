@@ -171,7 +171,7 @@ impl ImageError {
     pub fn is_unreached(&self) -> bool {
         let Self::Unavailable { source, .. } = self else { return false };
         let first: &(dyn Error + 'static) = source.as_ref();
-        let causes = || std::iter::successors(Some(first), |&cause| Error::source(cause));
+        let causes = || std::iter::once(first).chain(isopod_retry::causes(first));
         causes().any(|cause| {
             cause.is::<TlsRequired>() || cause.is::<Overloaded>() || cause.is::<reqwest::Error>()
         }) && !causes().any(|cause| cause.is::<ForbiddenAddress>())
@@ -235,9 +235,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_forbidden_address_is_not_unreached() {
-        rustls::crypto::ring::default_provider().install_default().ok();
         for (registry, is_unreached) in [("localhost", true), ("registry.example", false)] {
-            let client = reqwest::Client::builder().no_proxy().dns_resolver(RedirectPolicy::new(registry));
+            let client = isopod_http::external(isopod_tls::Trust::system().config())
+                .no_proxy()
+                .dns_resolver(RedirectPolicy::new(registry));
             // Nothing listens on port 1.
             let failed = client.build().unwrap().get("http://localhost:1/").send().await.unwrap_err();
             let error = ImageError::Unavailable { image: String::new(), source: Box::new(failed) };

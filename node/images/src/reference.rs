@@ -1,9 +1,4 @@
 //! Parses `image:` into registry, repository, tag and digest.
-//!
-//! The library's parser is not used: it compiles a Unicode pattern that the grammar does not need, and keeps 7 MB for
-//! it.
-
-use oci_client::{ParseError, Reference};
 
 use crate::ImageError;
 
@@ -11,14 +6,41 @@ const DOCKER_HUB: &str = "docker.io";
 /// Maximum lengths of a repository name and a tag, in bytes.
 const REPOSITORY_MAX: usize = 255;
 const TAG_MAX: usize = 128;
+const INVALID: &str = "invalid reference format";
+const INVALID_DIGEST: &str = "invalid checksum digest format";
+
+/// An image's name. It has a tag, a digest or both.
+#[derive(Clone, Debug)]
+pub(crate) struct Reference {
+    pub(crate) registry: String,
+    pub(crate) repository: String,
+    pub(crate) tag: Option<String>,
+    pub(crate) digest: Option<String>,
+}
+
+impl Reference {
+    /// The host that serves the registry's API.
+    pub(crate) fn api_host(&self) -> &str {
+        if self.registry == DOCKER_HUB { "index.docker.io" } else { &self.registry }
+    }
+
+    /// The name of the manifest in the registry's API.
+    pub(crate) fn manifest_name(&self) -> &str {
+        self.digest.as_deref().or(self.tag.as_deref()).unwrap_or("latest")
+    }
+
+    /// Another manifest of the same repository.
+    pub(crate) fn with_digest(&self, digest: String) -> Reference {
+        Reference { tag: None, digest: Some(digest), ..self.clone() }
+    }
+}
 
 /// Parses a reference as Docker and Kubernetes read it: without a host it is Docker Hub's, without a tag `latest`.
 pub(crate) fn parse(image: &str) -> Result<Reference, ImageError> {
-    read(image)
-        .map_err(|error| ImageError::InvalidName { image: image.to_owned(), reason: error.to_string() })
+    read(image).map_err(|error| ImageError::InvalidName { image: image.to_owned(), reason: error.to_owned() })
 }
 
-fn read(image: &str) -> Result<Reference, ParseError> {
+fn read(image: &str) -> Result<Reference, &'static str> {
     let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
     let (name, tag) = match name.rsplit_once(':') {
         Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
@@ -27,31 +49,27 @@ fn read(image: &str) -> Result<Reference, ParseError> {
     let (registry, repository) = match name.split_once('/') {
         Some(("index.docker.io", path)) => (DOCKER_HUB, path),
         Some((host, _)) if host.contains(['.', ':']) && !is_host(host) => {
-            return Err(ParseError::ReferenceInvalidFormat);
+            return Err(INVALID);
         }
         Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
         _ => (DOCKER_HUB, name),
     };
     if image.is_empty() {
-        return Err(ParseError::NameEmpty);
+        return Err("repository name must have at least one component");
     }
     if !repository.split('/').all(is_path_part) || !tag.is_none_or(is_tag) {
-        return Err(ParseError::ReferenceInvalidFormat);
+        return Err(INVALID);
     }
     if repository.contains(|c: char| c.is_ascii_uppercase()) {
-        return Err(ParseError::NameContainsUppercase);
+        return Err("repository name must be lowercase");
     }
     let is_official = registry == DOCKER_HUB && !repository.contains('/');
     let repository = format!("{}{repository}", if is_official { "library/" } else { "" });
     if repository.len() > REPOSITORY_MAX {
-        return Err(ParseError::NameTooLong);
+        return Err("repository name must not be more than 255 characters");
     }
-    let registry = registry.to_owned();
-    Ok(match (tag, digest.map(checked).transpose()?) {
-        (Some(tag), Some(digest)) => Reference::with_tag_and_digest(registry, repository, tag.into(), digest),
-        (None, Some(digest)) => Reference::with_digest(registry, repository, digest),
-        (tag, None) => Reference::with_tag(registry, repository, tag.unwrap_or("latest").into()),
-    })
+    let tag = tag.or(digest.is_none().then_some("latest")).map(str::to_owned);
+    Ok(Reference { registry: registry.to_owned(), repository, tag, digest: digest.map(checked).transpose()? })
 }
 
 /// Whether the text is a host, alone or with the first components of a repository.
@@ -81,18 +99,18 @@ fn is_tag(tag: &str) -> bool {
     tag.len() <= TAG_MAX && tag.starts_with(is_word) && tag.chars().all(|c| is_word(c) || ".-".contains(c))
 }
 
-fn checked(digest: &str) -> Result<String, ParseError> {
-    let (algorithm, hex) = digest.split_once(':').ok_or(ParseError::DigestInvalidFormat)?;
+fn checked(digest: &str) -> Result<String, &'static str> {
+    let (algorithm, hex) = digest.split_once(':').ok_or(INVALID_DIGEST)?;
     let digits = match algorithm {
         "sha256" => 64,
         "sha384" => 96,
         "sha512" => 128,
-        _ => return Err(ParseError::DigestUnsupported),
+        _ => return Err("unsupported digest algorithm"),
     };
     if !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(ParseError::DigestInvalidFormat);
+        return Err(INVALID_DIGEST);
     }
-    if hex.len() == digits { Ok(digest.to_owned()) } else { Err(ParseError::DigestInvalidLength) }
+    if hex.len() == digits { Ok(digest.to_owned()) } else { Err("invalid checksum digest length") }
 }
 
 #[cfg(test)]
@@ -112,7 +130,7 @@ mod tests {
         ] {
             let parsed = parse(image).unwrap();
             assert_eq!(
-                (parsed.registry(), parsed.repository(), parsed.tag()),
+                (&*parsed.registry, &*parsed.repository, parsed.tag.as_deref()),
                 (registry, repository, tag),
                 "{image}"
             );
@@ -130,18 +148,34 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_made_of_few_pieces_reads_as_the_library_reads_it() {
+    fn short_references_follow_the_grammar_of_the_distribution_project() {
         let digest = format!("@sha256:{}", "a".repeat(64));
         let (tag, path) = (format!(":{}", "t".repeat(TAG_MAX)), "p".repeat(REPOSITORY_MAX));
         let words = ["localhost", "docker.io/", "index.docker.io/", &digest, &tag, &path];
         let pieces = [&["", "a", "B", "5", ".", "-", "_", ":", "/", "@"][..], &words].concat();
-        for number in 0..pieces.len().pow(5) {
+        // The grammar of the distribution project, which Docker and Kubernetes use.
+        let (label, part) = ("[a-zA-Z0-9]+(-+[a-zA-Z0-9]+)*", "[a-z0-9]+(([._]|__|-+)[a-z0-9]+)*");
+        let host = format!(r"(localhost|{label}(\.{label})+|{label}(\.{label})*:[0-9]+)");
+        let suffix = r"(:(?<tag>[[:word:]][[:word:].-]{0,127}))?(@sha256:a{64})?";
+        let grammar = regex::Regex::new(&format!("^({host}/)?(?<path>{part}(/{part})*){suffix}$")).unwrap();
+        for number in 0..pieces.len().pow(4) {
             let piece = |place| pieces[number / pieces.len().pow(place) % pieces.len()];
-            let image: String = (0..5).map(piece).collect();
-            // The library's parser mistakes an upper-case first component for a path, and a path component for a host.
-            let is_sound =
-                |parsed: &Reference| !parsed.repository().contains('B') && !parsed.registry().contains('_');
-            assert_eq!(read(&image).ok(), image.parse().ok().filter(is_sound), "{image}");
+            let image: String = (0..4).map(piece).collect();
+            let first = image.split_once('/').map_or("", |(first, _)| first);
+            let is_host_invalid = first.contains('_') && first.contains('.');
+            match (read(&image), grammar.captures(&image).filter(|_| !is_host_invalid)) {
+                (Ok(parsed), Some(found)) => {
+                    assert!(parsed.repository.ends_with(&found["path"]), "{image}");
+                    assert!(
+                        found.name("tag").is_none_or(|tag| parsed.tag.unwrap() == tag.as_str()),
+                        "{image}"
+                    );
+                }
+                (Err(_), found) => {
+                    assert!(found.is_none_or(|found| found["path"].len() >= REPOSITORY_MAX), "{image}")
+                }
+                (Ok(parsed), None) => panic!("{image} was read as {parsed:?}"),
+            }
         }
         assert!(read("app:größe").is_err());
     }

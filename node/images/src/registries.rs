@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_http_proxy::Proxies;
+use isopod_tls::Trust;
 use serde::Deserialize;
 use thiserror::Error;
 use tokio::io::AsyncWriteExt;
 
 use crate::credentials::{Login, canonical_host};
-use crate::{CLUSTER_REGISTRY, reference, tls};
+use crate::{CLUSTER_REGISTRY, reference};
 
 const MIRRORS_MAX: usize = 8;
 const HELPER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -54,12 +55,12 @@ pub(crate) struct Settings {
     credential_helper: Option<PathBuf>,
     /// Trusts `ca`.
     #[serde(skip)]
-    pub(crate) tls: Option<Arc<rustls::ClientConfig>>,
+    pub(crate) trust: Option<Trust>,
 }
 
 impl Default for Registries {
     fn default() -> Self {
-        Self { by_host: Arc::default(), proxies: Proxies::new(|name| std::env::var(name).ok()) }
+        Self { by_host: Arc::default(), proxies: isopod_http::proxies() }
     }
 }
 
@@ -72,7 +73,7 @@ impl std::fmt::Debug for Registries {
 impl Registries {
     /// Reads a TOML file, and the certificates that it names relative to its directory. Blocks on the disk.
     pub fn read(path: &Path) -> Result<Self, RegistriesError> {
-        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+        let text = isopod_fs::read_text(path).map_err(|error| error.to_string());
         let parsed = text.and_then(|text| Self::parse(&text, path.parent().unwrap_or(path)));
         parsed.map_err(|reason| RegistriesError { path: path.to_owned(), reason })
     }
@@ -128,9 +129,11 @@ impl Settings {
         };
         conflict.map_or(Ok(()), Err)?;
         if let Some(path) = self.ca.as_ref().map(|ca| directory.join(ca)) {
-            let tls = tls::trusting(&path)
-                .map_err(|error| format!("cannot use the CA {}: {error}", path.display()))?;
-            self.tls = Some(Arc::new(tls));
+            // The hosts of blobs and tokens may need the system's CAs.
+            let trust = std::fs::read(&path)
+                .and_then(|pem| Trust::bundle_and_system(&pem).map_err(std::io::Error::other));
+            self.trust =
+                Some(trust.map_err(|error| format!("cannot use the CA {}: {error}", path.display()))?);
         }
         Ok(())
     }

@@ -14,7 +14,8 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use http::{HeaderValue, Method, StatusCode, header};
-use reqwest::{Client, Proxy, RequestBuilder, Response, Url};
+use isopod_tls::Trust;
+use reqwest::{Client, RequestBuilder, Response, Url};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -86,7 +87,7 @@ impl RemoteRegistry {
         timeouts: Timeouts,
     ) -> Result<Self, RegistryError> {
         let (settings, proxies) = (registries.of(host), registries.proxies.clone());
-        let is_plain = settings.plain_http.unwrap_or(is_this_machine(host) && settings.tls.is_none());
+        let is_plain = settings.plain_http.unwrap_or(is_this_machine(host) && settings.trust.is_none());
         let scheme = if is_plain { "http" } else { "https" };
         let mut base: Url = format!("{scheme}://{host}/v2/{repository}/")
             .parse()
@@ -94,18 +95,13 @@ impl RemoteRegistry {
         base.set_query(mirror_of.map(|registry| format!("ns={registry}")).as_deref());
         let redirect_policy = RedirectPolicy::new(base.host_str().unwrap_or_default())
             .with(&proxies, settings.private_redirects);
-        let proxy =
-            move |url: &Url| proxies.select(url.scheme(), url.host_str()?, url.port()).map(str::to_owned);
-        let mut http = Client::builder()
-            .connect_timeout(timeouts.silence)
-            .read_timeout(timeouts.silence)
-            .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
-            .redirect(redirect_policy.policy())
-            .proxy(Proxy::custom(proxy))
-            .dns_resolver(redirect_policy.clone());
-        if let Some(tls) = settings.tls {
-            http = http.tls_backend_preconfigured(Arc::unwrap_or_clone(tls));
-        }
+        let http =
+            isopod_http::external_through(proxies, settings.trust.unwrap_or_else(Trust::system).config())
+                .connect_timeout(timeouts.silence)
+                .read_timeout(timeouts.silence)
+                .redirect(redirect_policy.policy())
+                .dns_resolver(redirect_policy.clone());
+
         Ok(Self {
             http: http.build().map_err(failed)?,
             base,

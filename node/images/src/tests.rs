@@ -103,7 +103,6 @@ impl Fixture {
 
 fn open(directory: &TempDir, api: SocketAddr) -> Images {
     let uri: http::Uri = format!("http://{api}").parse().unwrap();
-    rustls::crypto::ring::default_provider().install_default().ok();
     let client = kube::Client::try_from(kube::Config::new(uri)).unwrap();
     let directory = directory.path().to_owned();
     Images::open(Config { folder: directory, max_bytes: 1000, patience: Timeouts::default() }, client)

@@ -11,14 +11,14 @@ use std::sync::Arc;
 
 use isopod_node_pod::dirs::remove;
 use isopod_node_pod::machine;
-use oci_client::Reference;
-use oci_client::manifest::OciDescriptor;
 use tar::EntryType;
 
 use crate::blobs::{RemoveOnDrop, digest_of};
 use crate::layer::{self, BoundedReader, Owners};
 use crate::layout::{self, Compression};
+use crate::manifest::OciDescriptor;
 use crate::pull::Pull;
+use crate::reference::Reference;
 use crate::{Credentials, ImageError, Images, PullPolicy, reference};
 
 /// Maximum unpacked size of an image.
@@ -65,7 +65,7 @@ impl Trees {
     /// Links the pulled reference to `tree`. `partial` is an unused path on the same file system.
     fn remember(&self, pull: &Pull<'_>, tree: &Path, partial: &Path) -> io::Result<()> {
         symlink(tree, partial)?;
-        fs::rename(partial, self.name(pull.name, pull.secret().as_deref()))
+        isopod_fs::rename_unsynced(partial, &self.name(pull.name, pull.secret().as_deref()))
     }
 
     /// Removes the links whose trees were deleted.
@@ -137,7 +137,7 @@ impl Images {
                 left = added.map_err(io::Error::other).flatten().map_err(|source| unpacked(pull, source))?;
             }
             sync(&partial).await.map_err(disk)?;
-            match fs::rename(&partial, &tree) {
+            match isopod_fs::rename_unsynced(&partial, &tree) {
                 // A concurrent pull created it under another reference.
                 Err(_) if tree.exists() => {}
                 other => other.map_err(disk)?,

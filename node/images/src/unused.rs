@@ -121,7 +121,7 @@ impl Images {
         for path in paths {
             let moved = blobs.partial();
             // A full disk may have no room for the new name.
-            trash.push(if fs::rename(&path, &moved).is_ok() { moved } else { path });
+            trash.push(if isopod_fs::rename_unsynced(&path, &moved).is_ok() { moved } else { path });
         }
         drop(bundles);
         let mut freed = 0;

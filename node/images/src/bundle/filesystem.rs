@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use futures::stream;
 use isopod_spec::artifact::is_wasm_layer;
-use oci_client::manifest::OciImageManifest;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 
 use super::{Bundle, ROOT, normalized};
 use crate::blobs::digest_of;
 use crate::layer::Owners;
 use crate::layout::{self, LayoutError, Process};
+use crate::manifest::OciImageManifest;
 use crate::pull::Pull;
 use crate::{ImageError, tree};
 

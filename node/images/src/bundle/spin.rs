@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use isopod_spin::{ARCHIVE_LAYER, Application, FILE_LAYER, MANIFEST_LAYER};
-use oci_client::manifest::OciImageManifest;
 
 use super::{Bundle, COMPONENTS, normalized};
 use crate::ImageError;
 use crate::blobs::digest_of;
 use crate::layer::{Owners, each_entry};
 use crate::layout::{Compression, LayoutError};
+use crate::manifest::OciImageManifest;
 use crate::pull::Pull;
 
 /// Maximum total size of an application's files. A file counts as at least one block.

@@ -75,7 +75,6 @@ fn reply(status: u16, headers: &[(&str, &str)], body: &'static str) -> Reply {
 }
 
 fn node(directory: &TempDir, settings: &str, proxy: Option<String>) -> Images {
-    rustls::crypto::ring::default_provider().install_default().ok();
     let mut registries = Registries::parse(settings, directory.path()).unwrap();
     registries.proxies = Proxies::new(|name| proxy.clone().filter(|_| name.starts_with("HTTP")));
     let client = kube::Client::try_from(kube::Config::new("http://127.0.0.1:1".parse().unwrap())).unwrap();
@@ -186,7 +185,6 @@ async fn tls_proxy(registry: SocketAddr, directory: &TempDir) -> String {
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = parameters.self_signed(&key).unwrap();
     std::fs::write(directory.path().join("ca.pem"), certificate.pem()).unwrap();
-    rustls::crypto::ring::default_provider().install_default().ok();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let tls = rustls::ServerConfig::builder()
         .with_no_client_auth()
