@@ -1,22 +1,15 @@
 //! Watches the objects that routes are compiled from, and the names of Secrets.
 
-use std::time::Duration;
-
 use futures::stream::{self, BoxStream, StreamExt as _};
 use isopod_node_client::cache::Cache;
-use isopod_node_client::retry::Retry;
-use isopod_node_client::watches::{Watch, Watched, watch};
-use isopod_node_pod::errors::chain;
+use isopod_node_client::watches::{try_map, watch, watch_optional};
 use isopod_routes::{Document, Kind};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::PartialObjectMeta;
-use kube::runtime::watcher::{Config, Error, Event, watcher};
+use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
-
-/// The polling interval for a kind whose definition is missing.
-const ABSENT_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) type Events = BoxStream<'static, (Kind, Event<Document>)>;
 
@@ -64,54 +57,13 @@ impl<const K: usize> k8s_openapi::Metadata for Object<K> {
     }
 }
 
+fn convert<A>(event: Event<A>, document: impl FnOnce(A) -> Document) -> Event<Document> {
+    let Ok(event) = try_map(event, |object| Ok::<_, std::convert::Infallible>(document(object)));
+    event
+}
+
+/// A kind may be absent: Ingresses must work without the Gateway API's definitions.
 fn of<const K: usize>(client: &Client, cache: &Cache) -> Events {
     let events = cache.or_restored(|| cache.record(watch_optional(Api::<Object<K>>::all(client.clone()))));
     events.map(|event| (Kind::WATCHED[K], convert(event, |object| object.0))).boxed()
-}
-
-/// Like [`watch`], but a kind that is not served has no objects: Ingresses must work without the Gateway API's definitions.
-fn watch_optional<K: Watched>(api: Api<K>) -> Watch<K> {
-    let open = move || watcher(api.clone(), Config::default()).boxed();
-    let batches = stream::unfold(
-        (open(), open, Retry::default()),
-        |(mut events, open, mut retry)| async move {
-            loop {
-                let error = match events.next().await? {
-                    // `Init` precedes the request, so it is no sign of success.
-                    Ok(Event::Init) => return Some((vec![Event::Init], (events, open, retry))),
-                    Ok(event) => return Some((vec![event], (events, open, Retry::default()))),
-                    Err(error) => error,
-                };
-                let code = match &error {
-                    Error::InitialListFailed(kube::Error::Api(status))
-                    | Error::WatchStartFailed(kube::Error::Api(status)) => status.code,
-                    _ => 0,
-                };
-                if code == 404 {
-                    let later =
-                        stream::once(tokio::time::sleep(ABSENT_PAUSE)).filter_map(|()| async { None });
-                    events = later.chain(open()).boxed();
-                    return Some((vec![Event::Init, Event::InitDone], (events, open, retry)));
-                }
-                if retry.should_log() {
-                    tracing::warn!(kind = %K::kind(&()), error = chain(&error), "watch interrupted; retrying");
-                }
-                if matches!(code, 410 | 504) {
-                    events = open();
-                }
-                retry.wait().await;
-            }
-        },
-    );
-    batches.flat_map(stream::iter).boxed()
-}
-
-fn convert<A>(event: Event<A>, document: impl FnOnce(A) -> Document) -> Event<Document> {
-    match event {
-        Event::Init => Event::Init,
-        Event::InitApply(object) => Event::InitApply(document(object)),
-        Event::InitDone => Event::InitDone,
-        Event::Apply(object) => Event::Apply(document(object)),
-        Event::Delete(object) => Event::Delete(document(object)),
-    }
 }

@@ -86,7 +86,7 @@ pub(super) fn sweep(log: &mut Log) -> io::Result<()> {
         if unused.is_empty() {
             break;
         }
-        let pod: Pod = serde_json::from_str(&log.get(key)?.unwrap_or_default())?;
+        let pod: Pod = isopod_spec::decode::from_json(log.get(key)?.unwrap_or_default().as_bytes())?;
         for key in needed_by(&pod, log)? {
             unused.remove(&key);
         }

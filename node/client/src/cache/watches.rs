@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::stream::{self, StreamExt as _};
+use isopod_spec::decode::from_json;
 use kube::ResourceExt as _;
 use kube::runtime::watcher::Event;
 use serde::Serialize;
@@ -85,7 +86,7 @@ pub(super) fn replay<K: Watched>(inner: Arc<Inner>) -> Watch<K> {
         stream::iter(keys).filter_map(move |key| {
             let inner = Arc::clone(&inner);
             async move {
-                let object = serde_json::from_str(&inner.get(key.clone()).await?).map(Event::InitApply);
+                let object = from_json(inner.get(key.clone()).await?.as_bytes()).map(Event::InitApply);
                 object.inspect_err(|error| tracing::warn!(key, %error, "skipping a cached object")).ok()
             }
         })
