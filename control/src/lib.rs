@@ -1,5 +1,6 @@
 //! A control plane member: starts the store, the API server and the registry, and runs the controllers and the scheduler on
 //! the leader. Each of those is a crate in a subdirectory, re-exported here.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests have their own clients and servers"))]
 
 pub mod bootstrap;
 pub mod leader;
@@ -19,8 +20,6 @@ pub use isopod_controllers as controllers;
 pub use isopod_dashboard as dashboard;
 pub use isopod_encryption as encryption;
 pub use isopod_ingress_controller as ingress;
-#[doc(hidden)]
-pub use isopod_raft_store::disk::create_directory;
 pub use isopod_registry as registry;
 pub use isopod_scheduler as scheduler;
 pub use isopod_storage::{admission, objects};

@@ -27,7 +27,7 @@ use isopod_auth::attributes::of_isopod_path;
 use isopod_auth::identity::ANONYMOUS;
 use isopod_auth::{Access, Attributes, Decision, Identity};
 use isopod_cluster::membership::{self, Membership};
-use isopod_cluster::unauthenticated::{UnauthenticatedLimit, is_transient};
+use isopod_cluster::unauthenticated::UnauthenticatedLimit;
 use isopod_dashboard::Dashboard;
 use isopod_kubelet_client::body::{BoxError, ResponseBody};
 use isopod_kubelet_client::tunnels::Tunnels;
@@ -97,18 +97,10 @@ async fn accept(
         let permit = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
         // Cancel-safe: `accept` loses no connection when dropped.
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = isopod_http::try_accept(&listener) => accepted,
             () = shutdown.cancelled() => break,
         };
-        let (stream, peer) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) if is_transient(&error) => {
-                tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            }
-            Err(error) => return Err(error),
-        };
+        let (stream, peer) = accepted?;
         let (acceptor, handlers, shutdown) = (acceptor.clone(), Arc::clone(&handlers), shutdown.clone());
         let slot = unauthenticated.enter();
         connections.spawn(async move {

@@ -12,8 +12,6 @@ pub(crate) mod memory;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use local::create_directory;
 pub(crate) use local::{LocalDisk, file_to_read};
 
 use crate::error::OpenError;

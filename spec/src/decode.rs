@@ -20,8 +20,11 @@ pub const MAX_DEPTH: usize = 120;
 /// other entry point of `serde_json` adds another copy of the type's decoder to the binary, nearly a megabyte for a
 /// pod.
 ///
+/// It is never inlined, so other crates use this crate's copy for each kind.
+///
 /// # Errors
 /// It is not UTF-8, not JSON, or not of that type.
+#[inline(never)]
 pub fn from_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, serde_json::Error> {
     serde_json::from_str(std::str::from_utf8(json).map_err(serde_json::Error::custom)?)
 }
@@ -90,7 +93,7 @@ fn summary(body: &[u8]) -> String {
         None => "<empty>".to_owned(),
         Some(b'{') => format!("{}{rest}", String::from_utf8_lossy(shown)),
         Some(_) => {
-            let digits: String = shown.iter().map(|byte| format!("{byte:02x}")).collect();
+            let digits = hex::encode(shown);
             format!("{digits}{rest}")
         }
     }

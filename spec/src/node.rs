@@ -36,6 +36,6 @@ pub fn server_name(node: &str) -> String {
         return format!("{node}.node.isopod.internal");
     }
     // The name of a node may be longer than DNS allows.
-    let hash: String = sha2::Sha256::digest(node).iter().take(24).map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(&sha2::Sha256::digest(node)[..24]);
     format!("{hash}.node-hash.isopod.internal")
 }

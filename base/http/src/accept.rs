@@ -38,7 +38,10 @@ async fn pause(listener: &TcpListener, error: io::Error) {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     static LOGGED: TokenBucket = TokenBucket::new(LOG_INTERVAL);
     // The client has gone; the next one is not affected.
-    if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset | ErrorKind::Interrupted) {
+    if matches!(
+        error.kind(),
+        ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset | ErrorKind::Interrupted
+    ) {
         return;
     }
     if LOGGED.try_charge(START.elapsed(), LOG_INTERVAL) {

@@ -53,7 +53,7 @@ impl tower::Service<Uri> for Connector {
 
 /// A client that reuses its connections to each origin. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Pool(legacy::Client<Connector, Body>);
+pub struct Pool(Arc<legacy::Client<Connector, Body>>);
 
 impl Pool {
     /// The default settings: HTTP/1.1, and idle connections are closed after 90 s.
@@ -65,7 +65,7 @@ impl Pool {
 
     /// A pool whose connections `connect` opens.
     pub fn new(settings: &Builder, connect: impl Fn(Uri) -> Connecting + Send + Sync + 'static) -> Pool {
-        Pool(settings.build(Connector(Arc::new(connect))))
+        Pool(Arc::new(settings.build(Connector(Arc::new(connect)))))
     }
 
     /// A pool of TCP connections: all with TLS if it is given, and otherwise none.
@@ -76,7 +76,10 @@ impl Pool {
 
     /// Sends a request with an absolute URI, and returns when the response's headers arrive.
     #[inline(never)]
-    pub fn send(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Incoming>, legacy::Error>> {
+    pub fn send(
+        &self,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Incoming>, legacy::Error>> {
         self.0.request(request).boxed()
     }
 }
@@ -100,7 +103,10 @@ pub fn handshake(stream: Box<dyn Io>) -> BoxFuture<'static, hyper::Result<(SendR
 /// Sends one HTTP/1.1 request on a stream. Dropping the future or the response's body closes the stream, unless it was
 /// upgraded.
 #[inline(never)]
-pub fn exchange(stream: Box<dyn Io>, request: Request<Body>) -> BoxFuture<'static, hyper::Result<Response<Body>>> {
+pub fn exchange(
+    stream: Box<dyn Io>,
+    request: Request<Body>,
+) -> BoxFuture<'static, hyper::Result<Response<Body>>> {
     Box::pin(async move {
         let (mut sender, connection) = handshake(stream).await?;
         let mut driver = AbortOnDropHandle::new(tokio::spawn(connection));

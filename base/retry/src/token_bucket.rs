@@ -29,7 +29,8 @@ impl TokenBucket {
 
     #[inline]
     fn charge_up_to(&self, now: Duration, cost: Duration, limit: u64) -> bool {
-        let charged = |at: u64| Some(at.max(nanos(now)).saturating_add(nanos(cost))).filter(|at| *at <= limit);
+        let charged =
+            |at: u64| Some(at.max(nanos(now)).saturating_add(nanos(cost))).filter(|at| *at <= limit);
         self.full_at_ns.fetch_update(Relaxed, Relaxed, charged).is_ok()
     }
 
@@ -61,7 +62,8 @@ mod tests {
     #[test]
     fn allows_a_burst_and_then_its_rate() {
         let bucket = TokenBucket::new(3 * SECOND);
-        let allowed = [0, 0, 0, 0, 1, 1, 100, 100, 100, 100].map(|now| bucket.try_charge(now * SECOND, SECOND));
+        let allowed =
+            [0, 0, 0, 0, 1, 1, 100, 100, 100, 100].map(|now| bucket.try_charge(now * SECOND, SECOND));
         assert_eq!(allowed, [true, true, true, false, true, false, true, true, true, false]);
     }
 

@@ -61,7 +61,8 @@ pub struct Bucket {
 impl Bucket {
     /// Checks the settings, without a request.
     pub fn new(settings: &Settings<'_>) -> Result<Bucket, Invalid> {
-        let retry = RetryConfig { max_retries: 3, retry_timeout: settings.retry_timeout, ..RetryConfig::default() };
+        let retry =
+            RetryConfig { max_retries: 3, retry_timeout: settings.retry_timeout, ..RetryConfig::default() };
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(checked("bucket", settings.bucket, "-._")?)
             .with_region(checked("region", settings.region.unwrap_or("us-east-1"), "-._")?)
@@ -78,7 +79,9 @@ impl Bucket {
         let invalid = |setting, rule: &str| Invalid { setting, rule: rule.to_owned() };
         if let Some(endpoint) = settings.endpoint {
             let is_plain = |url: Url| {
-                matches!(url.scheme(), "http" | "https") && url.query().is_none() && !url.authority().contains('@')
+                matches!(url.scheme(), "http" | "https")
+                    && url.query().is_none()
+                    && !url.authority().contains('@')
             };
             let has_scheme = endpoint.parse::<http::Uri>().is_ok_and(|uri| uri.scheme().is_some());
             if !has_scheme || !Url::parse(endpoint).is_ok_and(is_plain) {
@@ -109,7 +112,9 @@ impl Bucket {
 
 /// These values become parts of URLs and headers, where `object_store` panics on other characters.
 fn checked<'a>(setting: &'static str, value: &'a str, extra: &str) -> Result<&'a str, Invalid> {
-    if !value.is_empty() && value.chars().all(|letter| letter.is_ascii_alphanumeric() || extra.contains(letter)) {
+    if !value.is_empty()
+        && value.chars().all(|letter| letter.is_ascii_alphanumeric() || extra.contains(letter))
+    {
         return Ok(value);
     }
     Err(Invalid { setting, rule: format!("may have only letters, digits and {extra}") })

@@ -13,7 +13,8 @@ pub fn has_valid_parts(name: &str) -> bool {
 pub(crate) fn without_invalid_keys(xml: &str) -> (String, Option<String>) {
     // No caller uses the subdirectories of a listing, and their names may be invalid too.
     let first = xml.split("<CommonPrefixes>").take(1);
-    let rest = xml.split("</CommonPrefixes>").skip(1).filter_map(|text| text.split("<CommonPrefixes>").next());
+    let rest =
+        xml.split("</CommonPrefixes>").skip(1).filter_map(|text| text.split("<CommonPrefixes>").next());
     let xml: String = first.chain(rest).collect();
     let mut xml = xml.as_str();
     let (mut kept, mut invalid) = (String::with_capacity(xml.len()), None);

@@ -48,14 +48,18 @@ impl HttpConnector for Http {
 }
 
 fn failed(is_connect: bool, error: impl Into<BoxError>) -> HttpError {
-    HttpError::new_boxed(if is_connect { HttpErrorKind::Connect } else { HttpErrorKind::Request }, error.into())
+    HttpError::new_boxed(
+        if is_connect { HttpErrorKind::Connect } else { HttpErrorKind::Request },
+        error.into(),
+    )
 }
 
 impl Http {
     async fn send(&self, request: HttpRequest) -> Result<http::Response<reqwest::Body>, HttpError> {
         match &self.transport {
             Transport::External(client) => {
-                let request = request.map(reqwest::Body::wrap).try_into().map_err(|error| failed(false, error))?;
+                let request =
+                    request.map(reqwest::Body::wrap).try_into().map_err(|error| failed(false, error))?;
                 Ok(client.execute(request).await.map_err(|error| failed(error.is_connect(), error))?.into())
             }
             Transport::Direct(pool, _) => {
@@ -76,10 +80,12 @@ impl HttpService for Http {
         let timed_out = |error| HttpError::new(HttpErrorKind::Timeout, error);
         let response = timeout(time, self.send(request)).await.map_err(timed_out)??;
 
-        let limit = if is_download && response.status().is_success() { usize::MAX } else { RESPONSE_BYTES_MAX };
+        let limit =
+            if is_download && response.status().is_success() { usize::MAX } else { RESPONSE_BYTES_MAX };
         let interrupted = |error| HttpError::new_boxed(HttpErrorKind::Interrupted, error);
         let (head, body) = response.into_parts();
-        let body = object_store::client::HttpResponseBody::new(Limited::new(body, limit).map_err(interrupted));
+        let body =
+            object_store::client::HttpResponseBody::new(Limited::new(body, limit).map_err(interrupted));
         if !is_listing {
             return Ok(HttpResponse::from_parts(head, body));
         }

@@ -14,7 +14,8 @@ use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 
 pub use self::trust::{NoCertificate, Trust};
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| rustls::crypto::ring::default_provider().into());
+static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| rustls::crypto::ring::default_provider().into());
 
 /// The cryptography of all connections.
 pub fn provider() -> Arc<CryptoProvider> {

@@ -49,7 +49,8 @@ mod tests {
     fn concatenated_windows_files_are_read_whole() {
         let issued = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap();
         let windows = |pem: String| format!("\u{feff}{}", pem.replace('\n', "\r\n"));
-        let file = [issued.cert.pem(), issued.cert.pem(), issued.signing_key.serialize_pem()].map(windows).concat();
+        let file =
+            [issued.cert.pem(), issued.cert.pem(), issued.signing_key.serialize_pem()].map(windows).concat();
         assert_eq!(certificates(&file).unwrap(), [issued.cert.der().clone(), issued.cert.der().clone()]);
         assert_eq!(private_key(&file).unwrap().secret_der(), issued.signing_key.serialize_der());
     }

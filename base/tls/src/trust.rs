@@ -43,7 +43,8 @@ impl Trust {
         Roots::parse(pem, false)
     }
 
-    /// Both [`Trust::bundle`] and [`Trust::system`].
+    /// Both [`Trust::bundle`] and [`Trust::system`], for registries. A certificate that is itself in the
+    /// bundle is accepted even after it expires.
     pub fn bundle_and_system(pem: &[u8]) -> Result<Trust, NoCertificate> {
         Roots::parse(pem, true)
     }
@@ -75,7 +76,11 @@ impl Roots {
     fn parse(pem: &[u8], has_system: bool) -> Result<Trust, NoCertificate> {
         let (bundle, mut store) = (pem::readable_certificates(pem), RootCertStore::empty());
         store.add_parsable_certificates(bundle.iter().cloned());
-        if store.is_empty() { Err(NoCertificate) } else { Ok(Trust(Arc::new(Roots { store, bundle, has_system }))) }
+        if store.is_empty() {
+            Err(NoCertificate)
+        } else {
+            Ok(Trust(Arc::new(Roots { store, bundle, has_system })))
+        }
     }
 }
 
@@ -98,13 +103,16 @@ impl ServerCertVerifier for Roots {
         };
         // `openssl req -x509` marks a certificate as a CA. webpki refuses that for a server; Go and OpenSSL accept it.
         if self.bundle.iter().any(|trusted| trusted[..] == end_entity[..]) {
-            check_validity(end_entity, now)?;
+            if !self.has_system {
+                check_validity(end_entity, now)?;
+            }
         } else {
             match verify(&self.store) {
                 Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) if self.has_system => {
                     let system = system_roots();
                     if system.is_empty() && self.bundle.is_empty() {
-                        let remedy = "this machine has no CA certificates: install the package ca-certificates";
+                        let remedy =
+                            "this machine has no CA certificates: install the package ca-certificates";
                         return Err(Error::General(remedy.to_owned()));
                     }
                     verify(&system)?;
@@ -198,14 +206,16 @@ mod tests {
         let (own, expired, other) = (authority(4000), authority(2000), authority(4000));
         let signed = params(IsCa::NoCa, 4000).signed_by(&KeyPair::generate().unwrap(), &own).unwrap();
         let pem = format!("\u{feff}{}{}", own.pem(), expired.pem());
-        for trust in [Trust::bundle(pem.as_bytes()), Trust::bundle_and_system(pem.as_bytes())] {
+        for (trust, takes_expired) in
+            [(Trust::bundle(pem.as_bytes()), false), (Trust::bundle_and_system(pem.as_bytes()), true)]
+        {
             let verifier = trust.unwrap().verifier();
             for (certificate, name, is_accepted) in [
                 (own.der(), "db.test", true),
                 (signed.der(), "db.test", true),
                 (own.der(), "other.test", false),
                 (signed.der(), "other.test", false),
-                (expired.der(), "db.test", false),
+                (expired.der(), "db.test", takes_expired),
                 (other.der(), "db.test", false),
             ] {
                 let name = name.try_into().unwrap();

@@ -58,7 +58,7 @@ impl LogFile {
         }
         if metadata.is_file() && metadata.len() == 0 {
             // The file is new, and its predecessor may just have been renamed.
-            File::open(self.path.with_file_name("."))?.sync_all()?;
+            isopod_fs::sync_parent(&self.path)?;
         }
         let written = file.write_all(lines[..count].concat().as_bytes());
         let written = written.and_then(|()| if metadata.is_file() { file.sync_data() } else { Ok(()) });
@@ -75,7 +75,7 @@ impl LogFile {
         while name(time).exists() {
             time += Duration::from_millis(1);
         }
-        fs::rename(&self.path, name(time))?;
+        isopod_fs::rotate(&self.path, &name(time))?;
         self.prune()
     }
 

@@ -6,7 +6,7 @@
 mod material;
 mod version;
 
-use std::io::{self, Write as _};
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +19,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, KeyPair, KeyUsagePurpose, SanType,
 };
-use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
@@ -140,12 +139,12 @@ pub struct IssuedCertificate {
 impl IssuedCertificate {
     /// The certificate in DER, for TLS.
     pub fn certificate_der(&self) -> CertificateDer<'static> {
-        CertificateDer::from_pem_slice(self.certificate_pem.as_bytes()).expect("PEM that rcgen wrote")
+        isopod_tls::pem::certificate(&self.certificate_pem).expect("PEM that rcgen wrote")
     }
 
     /// The key in DER, for TLS.
     pub fn key_der(&self) -> PrivateKeyDer<'static> {
-        PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes()).expect("PEM that rcgen wrote")
+        isopod_tls::pem::private_key(&self.key_pem).expect("PEM that rcgen wrote")
     }
 }
 
@@ -433,7 +432,7 @@ fn valid_for(mut params: CertificateParams, life: Duration) -> CertificateParams
 
 /// Reads a private file; `None` if it does not exist.
 pub fn read_private(path: &Path) -> Result<Option<String>, Error> {
-    match fs::read_to_string(path) {
+    match isopod_fs::read_text(path) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(Error::Io { path: path.to_owned(), source }),
@@ -442,21 +441,12 @@ pub fn read_private(path: &Path) -> Result<Option<String>, Error> {
 
 /// Writes a file that only its owner may read, atomically and durably. An unchanged file needs no space on the disk.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
-    use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+    use std::os::unix::fs::MetadataExt as _;
     let is_private = fs::metadata(path).is_ok_and(|file| file.mode() & 0o777 == 0o600);
     if is_private && fs::read(path).is_ok_and(|held| held == content) {
         return Ok(());
     }
-    let failed = |source| Error::Io { path: path.to_owned(), source };
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".new");
-    let draft = PathBuf::from(draft);
-    let mut options = fs::OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&draft).map_err(failed)?;
-    file.write_all(content).and_then(|()| file.sync_all()).map_err(failed)?;
-    fs::rename(&draft, path).map_err(failed)?;
-    fs::File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all()).map_err(failed)
+    isopod_fs::replace(path, content, 0o600).map_err(|source| Error::Io { path: path.to_owned(), source })
 }
 
 /// SHA-256 of an authority's certificate.
@@ -472,7 +462,7 @@ impl AuthorityHash {
 
 impl fmt::Display for AuthorityHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -488,7 +478,7 @@ mod tests {
 
     #[test]
     fn the_authority_survives_a_restart_and_a_damaged_key_is_named() {
-        let directory = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let first = CertificateAuthority::load_or_create(directory.path()).expect("made");
         let again = CertificateAuthority::load_or_create(directory.path()).expect("read");
         assert_eq!(first.certificate_pem(), again.certificate_pem());
@@ -502,7 +492,7 @@ mod tests {
     #[test]
     fn private_files_are_readable_by_the_owner_only() {
         use std::os::unix::fs::PermissionsExt as _;
-        let directory = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         CertificateAuthority::load_or_create(directory.path()).expect("made");
         let mode = fs::metadata(directory.path().join("pki/ca.key")).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);

@@ -125,7 +125,7 @@ impl Used {
     pub(crate) fn by(stored: &[u8]) -> Option<Used> {
         // Fast path: a pod is written several times before it is bound.
         memmem::find(stored, b"\"nodeName\"")?;
-        serde_json::from_slice::<Pod>(stored).ok().and_then(used)
+        isopod_spec::decode::from_json::<Pod>(stored).ok().and_then(used)
     }
 }
 

@@ -6,11 +6,10 @@ mod renewing;
 
 use std::sync::Arc;
 
+use isopod_tls::Trust;
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
+use rustls::{ClientConfig, ServerConfig};
 
 pub use self::pinned::blames_clock;
 pub use self::renewing::RenewingCertificate;
@@ -42,9 +41,7 @@ pub fn server(
     authority: &CertificateAuthority,
     own: RenewingCertificate,
 ) -> Result<Arc<ServerConfig>, Error> {
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(Error::Certificate)?
+    let mut config = isopod_tls::server()
         .with_client_cert_verifier(verifier(authority, true))
         // The chain includes the CA certificate for joining machines, which know only its hash.
         .with_cert_resolver(Arc::new(own.followed_by(authority)?));
@@ -61,11 +58,9 @@ fn never_resume(config: &mut ServerConfig) {
 
 /// A client that trusts only the certificates in `authority_pem`, and presents `own`.
 pub fn client(authority_pem: &str, own: RenewingCertificate) -> Result<ClientConfig, Error> {
-    Ok(ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(Error::Certificate)?
-        .with_root_certificates(roots(authority_pem)?)
-        .with_client_cert_resolver(Arc::new(own)))
+    let trust = Trust::bundle(authority_pem.as_bytes());
+    let trust = trust.map_err(|_| Error::Root(rustls::Error::General("not a PEM certificate".into())))?;
+    Ok(isopod_tls::client(trust.verifier()).with_client_cert_resolver(Arc::new(own)))
 }
 
 /// As [`client`], for a member: its trust and its certificate follow rotations of `authority`.
@@ -73,19 +68,14 @@ pub fn member_client(
     authority: &CertificateAuthority,
     own: RenewingCertificate,
 ) -> Result<ClientConfig, Error> {
-    client_of(authority, Arc::new(own.following(authority)))
+    Ok(client_of(authority, Arc::new(own.following(authority))))
 }
 
-fn client_of(authority: &CertificateAuthority, own: Arc<RenewingCertificate>) -> Result<ClientConfig, Error> {
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(Error::Certificate)?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier(authority, false))
-        .with_client_cert_resolver(own);
+fn client_of(authority: &CertificateAuthority, own: Arc<RenewingCertificate>) -> ClientConfig {
+    let mut config = isopod_tls::client(verifier(authority, false)).with_client_cert_resolver(own);
     // A resumed session would skip verification after a rotation.
     config.resumption = Resumption::disabled();
-    Ok(config)
+    config
 }
 
 fn verifier(authority: &CertificateAuthority, allows_anonymous: bool) -> Arc<current::Verifier> {
@@ -104,12 +94,10 @@ pub struct PeerTls {
 /// TLS between members: both sides must present a certificate from the authority; `own` is this member's.
 pub fn peers(authority: &CertificateAuthority, own: RenewingCertificate) -> Result<PeerTls, Error> {
     let own = Arc::new(own.following(authority));
-    let mut server = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(Error::Certificate)?
+    let mut server = isopod_tls::server()
         .with_client_cert_verifier(verifier(authority, false))
         .with_cert_resolver(own.clone());
-    let mut client = client_of(authority, own)?;
+    let mut client = client_of(authority, own);
     never_resume(&mut server);
     server.alpn_protocols = vec![b"h2".to_vec()];
     client.alpn_protocols = vec![b"h2".to_vec()];
@@ -132,26 +120,7 @@ pub const API_NAME: &str = "kubernetes.default.svc";
 
 /// A client that presents no certificate and trusts the authority whose certificate has this hash.
 pub fn pinned_client(authority: AuthorityHash) -> Result<ClientConfig, Error> {
-    let verifier = pinned::Verifier::new(authority, provider());
-    Ok(ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(Error::Certificate)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth())
-}
-
-fn roots(authority_pem: &str) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore::empty();
-    let invalid = || Error::Root(rustls::Error::General("not a PEM certificate".into()));
-    for certificate in CertificateDer::pem_slice_iter(authority_pem.as_bytes()) {
-        roots.add(certificate.map_err(|_| invalid())?).map_err(Error::Root)?;
-    }
-    if roots.is_empty() { Err(invalid()) } else { Ok(roots) }
-}
-
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Ok(isopod_tls::client(Arc::new(pinned::Verifier { authority })).with_no_client_auth())
 }
 
 // Alias for API compatibility.

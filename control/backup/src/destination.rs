@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use isopod_raft_store::disk::create_directory;
+use isopod_fs::create_private_directory;
 use object_store::buffered::BufWriter;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::fs;
@@ -83,7 +83,7 @@ impl Destination {
 
 async fn list(directory: &Path) -> io::Result<Vec<String>> {
     let path = directory.to_owned();
-    tokio::task::spawn_blocking(move || create_directory(&path)).await??;
+    tokio::task::spawn_blocking(move || create_private_directory(&path)).await??;
     let (mut entries, mut names) = (fs::read_dir(directory).await?, Vec::new());
     while let Some(entry) = entries.next_entry().await? {
         names.extend(entry.file_name().into_string());
@@ -112,11 +112,9 @@ async fn put_file(directory: &Path, name: &str, draft: &str, backup: Backup) -> 
     };
     let write = async { write.await.cannot(format!("write {}", draft.display())) };
     let ((), summary) = tokio::try_join!(write, work)?;
-    let publish = async {
-        fs::rename(&draft, directory.join(name)).await?;
-        fs::File::open(directory).await?.sync_all().await
-    };
-    publish.await.cannot(format!("rename {}", draft.display())).map(|()| summary)
+    let (action, target) = (format!("rename {}", draft.display()), directory.join(name));
+    let renamed = tokio::task::spawn_blocking(move || isopod_fs::rename(&draft, &target)).await;
+    renamed.map_err(io::Error::from).flatten().cannot(action).map(|()| summary)
 }
 
 async fn put_object(store: &Arc<dyn ObjectStore>, name: &str, backup: Backup) -> Result<Summary, Error> {

@@ -15,6 +15,7 @@ use std::io::{self, Read, Write};
 use std::num::NonZeroU32;
 use std::path::Path;
 
+use isopod_fs::BOM;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::pbkdf2;
 
@@ -45,6 +46,9 @@ impl Passphrase {
             .cannot(format_args!("read the passphrase file {}", path.display()))?;
         let is_too_long = bytes.len() > PASSPHRASE_BYTES_MAX;
         while bytes.pop_if(|last| matches!(last, b'\n' | b'\r')).is_some() {}
+        if bytes.starts_with(BOM) {
+            bytes.drain(..BOM.len());
+        }
         if bytes.is_empty() || is_too_long {
             return Err(Error::Invalid(format!(
                 "the passphrase file {} must have 1 to {PASSPHRASE_BYTES_MAX} bytes",
@@ -211,11 +215,13 @@ impl<R: Read> Reader<R> {
             (None, Some(_)) => return Err(invalid("it is not encrypted: omit --passphrase-file")),
             (Some(_), None) => return Err(invalid("it is encrypted: pass --passphrase-file")),
             (Some(iterations), Some(passphrase)) => {
-                let mut protection = Protection::derive(passphrase, iterations, &header[16..32]);
-                if !protection.open(&header[..32], &mut header[32..48].to_vec()) {
-                    return Err(invalid("wrong passphrase"));
-                }
-                protection
+                // Release 0.2.0 took a file's byte order mark for a part of the passphrase.
+                let candidates = [passphrase.clone(), Passphrase([BOM, &passphrase.0].concat())];
+                let opens = |passphrase| {
+                    let mut protection = Protection::derive(passphrase, iterations, &header[16..32]);
+                    protection.open(&header[..32], &mut header[32..48].to_vec()).then_some(protection)
+                };
+                candidates.iter().find_map(opens).ok_or_else(|| invalid("wrong passphrase"))?
             }
         };
         Ok(Reader {
@@ -321,6 +327,18 @@ mod tests {
             file.drain(HEADER_BYTES..HEADER_BYTES + 4 + CHUNK_BYTES + trailer);
             assert!(read(&file, passphrase).unwrap_err().contains("damaged at offset 52"));
         }
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_the_passphrase_but_backups_made_with_one_open() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}correct horse\r\n").unwrap();
+        let (windows, released) =
+            (Passphrase::read(file.path()).unwrap(), Passphrase([BOM, &secret().0].concat()));
+        for (writer, reader) in [(&windows, &secret()), (&released, &windows), (&released, &secret())] {
+            assert_eq!(read(&written(b"content", Some(writer)), Some(reader)).unwrap(), b"content");
+        }
+        assert_eq!(windows.0, secret().0);
     }
 
     #[test]

@@ -84,7 +84,7 @@ fn undo_interrupted(directory: &Path, staging: &Path) -> io::Result<()> {
     // Only a complete staging directory has both, and only from there were parts moved.
     if has(staging, "store") && has(staging, "member.json") {
         for part in PARTS.iter().filter(|part| has(directory, part) && !has(staging, part)) {
-            fs::rename(directory.join(part), staging.join(part))?;
+            isopod_fs::rename(&directory.join(part), &staging.join(part))?;
         }
         fs::remove_file(staging.join("member.json"))?;
     }
@@ -92,7 +92,7 @@ fn undo_interrupted(directory: &Path, staging: &Path) -> io::Result<()> {
 }
 
 fn stage(from: impl Read, passphrase: Option<&Passphrase>, staging: &Path) -> Result<Summary, Error> {
-    let created = isopod_raft_store::disk::create_directory(&staging.join(PKI));
+    let created = isopod_fs::create_private_directory(&staging.join(PKI));
     created.cannot(format_args!("create {}", staging.display()))?;
     let is_name = |name: &str| !name.is_empty() && !name.starts_with('.') && !name.contains('/');
     let mut group = None;
@@ -131,10 +131,9 @@ fn extract(content: &mut impl Read, path: &Path) -> io::Result<()> {
 }
 
 fn commit(directory: &Path, staging: &Path) -> io::Result<()> {
-    File::open(staging.join(PKI))?.sync_all()?;
+    isopod_fs::sync_directory(&staging.join(PKI))?;
     for part in PARTS.iter().filter(|part| staging.join(part).exists()) {
-        fs::rename(staging.join(part), directory.join(part))?;
-        File::open(directory)?.sync_all()?;
+        isopod_fs::rename(&staging.join(part), &directory.join(part))?;
     }
     fs::remove_dir_all(staging)
 }

@@ -3,23 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use http_body_util::{BodyExt as _, Limited};
-use object_store::aws::{AmazonS3Builder, Checksum};
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
-    HttpService,
-};
-use object_store::prefix::PrefixStore;
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
-use reqwest::Url;
+use isopod_s3::{Bucket, Settings, Transport};
+use isopod_tls::Trust;
+use object_store::ObjectStore;
+use reqwest::redirect::Policy;
 
 use crate::error::{Cannot as _, Error};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of one request, which uploads at most one part.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// S3 connection settings.
 #[derive(Clone, Default)]
@@ -47,85 +41,28 @@ pub(crate) fn open(location: &str, settings: &S3Settings) -> Result<Arc<dyn Obje
             "S3 needs the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".into(),
         ));
     };
-    let mut builder = AmazonS3Builder::new()
-        .with_bucket_name(checked("bucket name", bucket, "-._")?)
-        .with_region(checked("region", settings.region.as_deref().unwrap_or("us-east-1"), "-._")?)
-        .with_access_key_id(checked("access key ID", id, "-._+/=:@$")?)
-        .with_secret_access_key(secret)
-        .with_disable_bulk_delete(true)
-        .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() });
-    if let Some(token) = &settings.session_token {
-        builder = builder.with_token(checked("session token", token, "-._+/=")?);
-    }
-    if !settings.disable_checksum {
-        builder = builder.with_checksum_algorithm(Checksum::SHA256);
-    }
-    if let Some(endpoint) = &settings.endpoint {
-        let is_plain = |url: Url| {
-            matches!(url.scheme(), "http" | "https")
-                && url.query().is_none()
-                && !url.authority().contains('@')
-        };
-        if !Url::parse(endpoint).is_ok_and(is_plain) || endpoint.parse::<http::Uri>().is_err() {
-            return Err(Error::Invalid("the S3 endpoint must have the form http[s]://HOST[:PORT]".into()));
-        }
-        builder = builder.with_endpoint(endpoint).with_allow_http(true);
-    }
-    let prefix = object_store::path::Path::parse(prefix).cannot("use the S3 prefix")?;
-    // An error means that a provider is installed already.
-    drop(rustls::crypto::ring::default_provider().install_default());
-    let client = reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT);
-    let client = client.redirect(reqwest::redirect::Policy::none()).build().cannot("create an S3 client")?;
-    let store = builder.with_http_connector(Http(client)).build().cannot("create an S3 client")?;
-    Ok(Arc::new(PrefixStore::new(store, prefix)))
+    let bucket = Bucket::new(&Settings {
+        endpoint: settings.endpoint.as_deref(),
+        region: settings.region.as_deref(),
+        bucket,
+        prefix,
+        access_key_id: id,
+        secret_access_key: secret,
+        session_token: settings.session_token.as_deref(),
+        checksum: !settings.disable_checksum,
+        retry_timeout: RETRY_TIMEOUT,
+    });
+    let bucket = bucket.map_err(|invalid| Error::Invalid(invalid.to_string()))?;
+    let client = isopod_http::external(Trust::system().config()).redirect(Policy::none());
+    let client = client.connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT).build();
+    // A key that is no valid object name is no backup either.
+    bucket
+        .open(Transport::External(client.cannot("create an S3 client")?), |_| ())
+        .cannot("create an S3 client")
 }
 
-/// These values become parts of URLs and headers, where `object_store` panics on other characters.
-fn checked<'a>(what: &str, value: &'a str, extra: &str) -> Result<&'a str, Error> {
-    if !value.is_empty()
-        && value.chars().all(|letter| letter.is_ascii_alphanumeric() || extra.contains(letter))
-    {
-        return Ok(value);
-    }
-    Err(Error::Invalid(format!("the S3 {what} must consist of letters, digits and {extra}")))
-}
-
-/// The error with its causes. The details of S3's response are left out, because they repeat the credentials.
-pub(crate) fn describe(error: impl std::error::Error + 'static) -> String {
-    let first: &(dyn std::error::Error + 'static) = &error;
-    let mut text = String::new();
-    for cause in std::iter::successors(Some(first), |&error| error.source()).map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = if text.is_empty() { cause } else { format!("{text}: {cause}") };
-        }
-    }
-    text.split("</Message>").next().unwrap_or_default().to_owned()
-}
-
-#[derive(Debug, Clone)]
-struct Http(reqwest::Client);
-
-impl HttpConnector for Http {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.clone()))
-    }
-}
-
-#[async_trait]
-impl HttpService for Http {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let failed = |error: reqwest::Error| {
-            HttpError::new(
-                if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request },
-                error,
-            )
-        };
-        let request = reqwest::Request::try_from(request.map(reqwest::Body::wrap)).map_err(failed)?;
-        let response = http::Response::<reqwest::Body>::from(self.0.execute(request).await.map_err(failed)?);
-        let interrupted = |error| HttpError::new_boxed(HttpErrorKind::Interrupted, error);
-        Ok(response
-            .map(|body| HttpResponseBody::new(Limited::new(body, RESPONSE_BYTES_MAX).map_err(interrupted))))
-    }
+pub(crate) fn describe(error: impl std::error::Error) -> String {
+    isopod_s3::describe(&error)
 }
 
 #[cfg(test)]
@@ -150,7 +87,7 @@ mod tests {
             let (store, name) = (open("archive", &settings).unwrap(), "backup".into());
             let serve = async {
                 let (mut stream, mut head) =
-                    (BufReader::new(listener.accept().await.unwrap().0), String::new());
+                    (BufReader::new(isopod_http::accept(&listener).await.0), String::new());
                 while stream.read_line(&mut head).await.unwrap() > 2 {}
                 stream.write_all(b"HTTP/1.1 200 OK\r\netag: 1\r\ncontent-length: 0\r\n\r\n").await.unwrap();
                 head

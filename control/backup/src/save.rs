@@ -204,16 +204,9 @@ impl io::Read for Verified {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read(into)?;
         self.hash.update(&into[..read]);
-        if read == 0 {
-            let hex: String =
-                self.hash.clone().finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-            if self.digest != format!("sha256:{hex}") {
-                let remedy = "try again, and the member uses another copy; check its disk";
-                return Err(io::Error::other(format!(
-                    "the blob {} is damaged on disk: {remedy}",
-                    self.digest
-                )));
-            }
+        if read == 0 && self.digest != format!("sha256:{}", hex::encode(self.hash.clone().finish())) {
+            let remedy = "try again, and the member uses another copy; check its disk";
+            return Err(io::Error::other(format!("the blob {} is damaged on disk: {remedy}", self.digest)));
         }
         Ok(read)
     }

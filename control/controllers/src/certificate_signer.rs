@@ -230,7 +230,6 @@ mod tests {
     }
 
     fn pem_der(pem: &[u8]) -> rustls_pki_types::CertificateDer<'static> {
-        use rustls_pki_types::pem::PemObject as _;
-        rustls_pki_types::CertificateDer::from_pem_slice(pem).expect("PEM")
+        isopod_tls::pem::certificate(pem).expect("PEM")
     }
 }

@@ -16,6 +16,7 @@ use isopod_kubelet_client::traffic;
 use isopod_reconcile::cache::{Batch, Change, Delta, ObjectKey, View};
 use isopod_reconcile::events::Level;
 use isopod_reconcile::runner::Context;
+use isopod_retry::Backoff;
 use isopod_spec::apps::scale_to_zero::{replicas, settings};
 use isopod_spec::helpers;
 use isopod_traffic::idle::{Demand, ServiceRef};
@@ -261,19 +262,19 @@ impl Controller {
 
 /// Long-polls a node and forwards its responses.
 async fn poll(context: Context, node: Arc<Node>, demands: mpsc::Sender<Demand>) {
-    let (mut after, mut pause) = (None, RETRY[0]);
+    let (mut after, mut backoff) = (None, Backoff::new(RETRY[0], RETRY[1]));
     loop {
         match traffic::demand(&*context.nodes, &node, after.take()).await {
             Ok(demand) => {
-                (after, pause) = (Some(demand.version), RETRY[0]);
+                after = Some(demand.version);
+                backoff.reset();
                 if demands.send(demand).await.is_err() {
                     return;
                 }
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to ask a node for waiting requests");
-                sleep(pause).await;
-                pause = (pause * 2).min(RETRY[1]);
+                sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
 use base64::Engine as _;
@@ -85,18 +85,15 @@ impl Keyring {
         let text: String = self.0.iter().map(|key| STANDARD.encode(key.0) + "\n").collect();
         let write = || {
             let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
-            let draft = path.with_added_extension("new");
-            let mut file =
-                File::options().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
+            let replacement = isopod_fs::Replacement::create(&path, 0o600)?;
+            let mut file = replacement.file();
             // Root may rotate the key of a member that runs as another user.
             if let Ok(old) = fs::metadata(&path) {
-                fchown(&file, Some(old.uid()), Some(old.gid()))?;
+                fchown(file, Some(old.uid()), Some(old.gid()))?;
                 file.set_permissions(old.permissions())?;
             }
             file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&draft, &path)?;
-            File::open(path.parent().unwrap_or(&path))?.sync_all()
+            replacement.commit()
         };
         write().map_err(|source| Error::Io { path: path.to_owned(), source })
     }
@@ -127,7 +124,7 @@ impl Keyring {
 
 fn parse(text: &str) -> Result<Keyring, String> {
     let mut keys = Vec::new();
-    for (line, number) in text.lines().map(str::trim).zip(1..) {
+    for (line, number) in text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
@@ -144,7 +141,7 @@ mod tests {
     #[test]
     fn invalid_key_files_are_described_without_their_content() {
         let key = STANDARD.encode([7; 32]);
-        assert_eq!(parse(&format!("# note\r\n\n {key}\r\n{key}")).unwrap().secrets(), [[7; 32]; 2]);
+        assert_eq!(parse(&format!("\u{feff}# note\r\n\n {key}\r\n{key}")).unwrap().secrets(), [[7; 32]; 2]);
         for (text, reason) in [
             ("# note\n".to_owned(), "it has no key"),
             (format!("{key}\nhunter2"), "line 2 is not a key"),

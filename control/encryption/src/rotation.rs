@@ -74,9 +74,7 @@ pub fn rotate(dir: &Path, key_files: &KeyFiles, timeout: Duration) -> Result<Key
         return Err(Error::Unfinished { dir: dir.to_owned(), key_file: path.to_owned() });
     }
     // The old files must not reappear after a power failure.
-    File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(|source| Error::Io { path: dir.to_owned(), source })?;
+    isopod_fs::sync_directory(dir).map_err(|source| Error::Io { path: dir.to_owned(), source })?;
     // Keeps a key that another rotation has added meanwhile.
     let mut keys = Keyring::read(path)?.with(&new);
     keys.0.retain(|key| !known.0.contains(key));

@@ -6,22 +6,27 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::Limited;
 use instant_acme::{
-    Account, AccountBuilder, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder,
-    OrderStatus, RetryPolicy,
+    Account, AccountBuilder, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient,
+    Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
 use isopod_reconcile::runner::Planned;
 use isopod_routes::annotations::ACME_THUMBPRINT;
 use isopod_routes::{Id, Kind, certificate};
 use isopod_spec::helpers;
 use isopod_storage::objects::Objects;
+use isopod_tls::Trust;
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use reqwest::redirect::Policy;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::checks;
@@ -32,6 +37,7 @@ const ACCOUNT_NAMESPACE: &str = "kube-system";
 const ACCOUNT_SECRET: &str = "isopod-acme-account";
 const CREDENTIALS: &str = "credentials.json";
 
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const CONCURRENT_ORDERS: usize = 8;
 /// How long nodes get to learn of a new host or account before its challenge is validated.
 const PROPAGATION: Duration = Duration::from_secs(2);
@@ -48,7 +54,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 pub struct AcmeConfig {
     directory: String,
     email: Option<String>,
-    ca_file: Option<PathBuf>,
+    http: Http,
 }
 
 impl AcmeConfig {
@@ -61,17 +67,35 @@ impl AcmeConfig {
         if directory.strip_prefix("https://").is_none_or(str::is_empty) {
             return Err(format!("the ACME directory {directory:?} is not an https:// URL"));
         }
-        let config = AcmeConfig { directory, email, ca_file };
-        let roots = config
-            .ca_file
-            .as_ref()
-            .map_or("the system's CA certificates".into(), |file| file.display().to_string());
-        config.client().map_err(|error| format!("cannot load {roots} for ACME: {}", describe(&error)))?;
-        Ok(config)
+        let bundle = |file: &PathBuf| {
+            let trust = std::fs::read(file).map_err(Failure::from).and_then(|pem| Ok(Trust::bundle(&pem)?));
+            trust.map_err(|error| format!("cannot load {} for ACME: {error}", file.display()))
+        };
+        let trust = ca_file.as_ref().map_or_else(|| Ok(Trust::system()), bundle)?;
+        let client = isopod_http::external(trust.config()).https_only(true).redirect(Policy::none()).build();
+        Ok(AcmeConfig { directory, email, http: Http(client.map_err(|error| isopod_retry::chain(&error))?) })
     }
 
-    fn client(&self) -> Result<AccountBuilder, instant_acme::Error> {
-        self.ca_file.as_ref().map_or_else(Account::builder, Account::builder_with_root)
+    fn client(&self) -> AccountBuilder {
+        Account::builder_with_http(Box::new(self.http.clone()))
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Http(reqwest::Client);
+
+impl HttpClient for Http {
+    fn request(
+        &self,
+        request: http::Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
+        let client = self.0.clone();
+        let failed = |error: reqwest::Error| instant_acme::Error::Other(error.into());
+        Box::pin(async move {
+            let response = client.execute(request.map(reqwest::Body::wrap).try_into().map_err(failed)?).await;
+            let response = http::Response::<reqwest::Body>::from(response.map_err(failed)?);
+            Ok(response.map(|body| Limited::new(body, RESPONSE_BYTES_MAX)).into())
+        })
     }
 }
 
@@ -154,7 +178,7 @@ impl Acme {
         if let Some(credentials) = stored.and_then(|stored| stored.data?.remove(CREDENTIALS)) {
             return Ok(self
                 .config
-                .client()?
+                .client()
                 .from_credentials(serde_json::from_slice(&credentials.0)?)
                 .await?);
         }
@@ -165,7 +189,7 @@ impl Acme {
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
-        let (account, credentials) = self.config.client()?.create(&new, directory.clone(), None).await?;
+        let (account, credentials) = self.config.client().create(&new, directory.clone(), None).await?;
         let id = Id::new(Kind::Secret, ACCOUNT_NAMESPACE, ACCOUNT_SECRET);
         self.store(objects, &id, "Opaque", [(CREDENTIALS, serde_json::to_string(&credentials)?)]).await?;
         Ok(account)
@@ -246,7 +270,7 @@ impl Order {
             Ok(()) => Ok(format!("stored a certificate for {hosts} in {}", self.secret)),
             Err(error) => Err(format!(
                 "failed to order a certificate for {hosts}: {}; retrying in {pause:?}",
-                describe(&*error)
+                isopod_retry::chain(&*error)
             )),
         }
     }
@@ -282,12 +306,6 @@ impl Order {
         let data = [(certificate::CHAIN, chain), (certificate::KEY, key)];
         Box::pin(self.acme.store(objects, &self.secret, "kubernetes.io/tls", data)).await
     }
-}
-
-/// An error and its causes.
-fn describe(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| (*error).source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 #[cfg(test)]

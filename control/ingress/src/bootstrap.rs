@@ -24,14 +24,14 @@ const MANAGER: &str = "isopod-bootstrap";
 /// Tries until all exist. Objects that users have changed or replaced stay as they are.
 pub async fn install(objects: Objects) {
     let objects = objects.managed_by(MANAGER);
-    let mut pause = RETRY_MIN;
+    let mut backoff = isopod_retry::Backoff::new(RETRY_MIN, RETRY_MAX);
     while let Err(status) = Box::pin(create(&objects)).await {
+        let pause = backoff.next_delay();
         // The first attempts fail until the definitions are established.
         if pause >= Duration::from_secs(1) {
             tracing::warn!(%status, "failed to create the default ingress classes and the Gateway API; retrying");
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
     }
 }
 

@@ -10,14 +10,12 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header};
-use http_body_util::BodyExt as _;
-use hyper::client::conn::http1::{self, SendRequest};
+use hyper::client::conn::http1::SendRequest;
 use hyper::rt::Executor as _;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use isopod_spec::node::{LINK_PORT_ANNOTATION, server_name};
 use k8s_openapi::api::core::v1::Node;
 use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -31,7 +29,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Nodes redial every second, so a member that has just started has their tunnels within this time.
 const TUNNEL_WAIT: Duration = Duration::from_secs(2);
 
-type Connected = Result<SendRequest<RequestBody>, BoxError>;
+type Connected = Result<SendRequest<isopod_http::Body>, BoxError>;
 
 /// A client of all nodes' servers. Each request has its own connection or tunnel stream.
 pub struct NodeClient {
@@ -53,8 +51,8 @@ impl NodeClient {
         let address = SocketAddr::from(address(node).ok_or("it has not reported an address and port")?);
         request.headers_mut().entry(header::HOST).or_insert(HeaderValue::try_from(address.to_string())?);
         let mut sender = self.connect(node, address).await?;
-        let response = sender.send_request(request).await?;
-        Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
+        let response = sender.send_request(request.map(isopod_http::boxed)).await?;
+        Ok(response.map(isopod_http::boxed))
     }
 
     async fn connect(&self, node: &Node, address: SocketAddr) -> Connected {
@@ -80,7 +78,7 @@ impl NodeClient {
         }
         let connecting = async {
             let stream = self.tunnels.connect(name).await?;
-            self.handshake(TokioIo::new(stream), identity).await
+            self.handshake(Box::new(TokioIo::new(stream)), identity).await
         };
         timeout(CONNECT_TIMEOUT, Box::pin(connecting))
             .await
@@ -91,7 +89,7 @@ impl NodeClient {
         let connecting = async {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
-            self.handshake(stream, identity).await
+            self.handshake(Box::new(stream), identity).await
         };
         match timeout(CONNECT_TIMEOUT, Box::pin(connecting)).await {
             Ok(connected) => {
@@ -101,14 +99,11 @@ impl NodeClient {
         }
     }
 
-    async fn handshake<S>(&self, stream: S, identity: ServerName<'static>) -> Connected
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    async fn handshake(&self, stream: Box<dyn isopod_http::Io>, identity: ServerName<'static>) -> Connected {
         let stream = self.tls.connect(identity, stream).await?;
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let (sender, connection) = isopod_http::handshake(Box::new(stream)).await?;
         // Ends when the response is finished, dropped or upgraded.
-        TokioExecutor::new().execute(connection.with_upgrades());
+        TokioExecutor::new().execute(connection);
         Ok(sender)
     }
 }

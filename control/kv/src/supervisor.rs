@@ -138,7 +138,7 @@ impl Supervisor {
             if let Some(Recovery { empty, reply }) = recovery
                 && let Some(outcome) = shutdown.run_until_cancelled(self.group.recover(empty)).await
             {
-                drop(reply.send(outcome.map_err(|error| describe(&error))));
+                drop(reply.send(outcome.map_err(|error| isopod_retry::chain(&error))));
             }
         }
         self.group.stopped("this member is shutting down");
@@ -182,20 +182,19 @@ impl Group {
         stop: &CancellationToken,
         shutdown: &CancellationToken,
     ) {
-        let mut delay = MIN_RETRY;
+        let mut backoff = isopod_retry::Backoff::new(MIN_RETRY, MAX_RETRY);
         while !stop.is_cancelled() {
             let started = Instant::now();
             let outcome = AssertUnwindSafe(self.run_once(control, stop, shutdown)).catch_unwind().await;
             let Err(error) = outcome.unwrap_or(Err(Error::Panicked)) else { return stop.cancelled().await };
-            let message = describe(&error);
+            let message = isopod_retry::chain(&error);
             if self.stopped(&message) && !matches!(error, Error::Raced | Error::NotAMember) {
                 tracing::error!(error = message, "key-value is unavailable on this member; retrying");
             }
             if started.elapsed() > MAX_RETRY {
-                delay = MIN_RETRY;
+                backoff.reset();
             }
-            stop.run_until_cancelled(tokio::time::sleep(delay)).await;
-            delay = (delay * 2).min(MAX_RETRY);
+            stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await;
         }
     }
 
@@ -363,10 +362,4 @@ fn config(directory: &Path, group: ClusterId, control: &Store) -> isopod_raft_st
         segment_bytes: 0,
         ..isopod_raft_store::Config::new(directory.join(group.to_string()))
     }
-}
-
-/// The error with its causes.
-fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |&error| error.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

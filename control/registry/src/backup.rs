@@ -5,7 +5,7 @@ use std::io::{self, Read, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use isopod_raft_store::disk::create_directory;
+use isopod_fs::create_private_directory;
 use sha2::{Digest as _, Sha256};
 
 use crate::reference::{Digest, RepositoryName};
@@ -43,7 +43,7 @@ pub fn restore_blob(data_dir: &Path, digest: &str, mut content: impl Read) -> io
     let registry = data_dir.join("registry");
     let (target, draft) = (blobs::path_in(&registry, &digest), registry.join("uploads").join(digest.hex()));
     let directory = target.parent().expect("a blob's path has a directory");
-    create_directory(directory)?;
+    create_private_directory(directory)?;
     fs::create_dir_all(registry.join("uploads"))?;
     let (mut file, mut hasher) = (File::create(&draft)?, Sha256::new());
     let (mut buffer, mut length) = (vec![0; 256 << 10], 0);
@@ -57,7 +57,6 @@ pub fn restore_blob(data_dir: &Path, digest: &str, mut content: impl Read) -> io
         return Err(invalid(format!("the content of blob {digest} does not match its digest")));
     }
     file.sync_all()?;
-    fs::rename(&draft, &target)?;
-    File::open(directory)?.sync_all()?;
+    isopod_fs::rename(&draft, &target)?;
     Ok(length)
 }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use isopod_raft_store::disk::create_directory;
+use isopod_fs::create_private_directory;
 use sha2::{Digest as _, Sha256};
 use tokio::fs;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
@@ -75,7 +75,7 @@ impl Blobs {
             std::fs::remove_dir_all(&uploads).map_err(|source| failed(&uploads, source))?;
         }
         for path in [uploads, directory.join("blobs/sha256")] {
-            create_directory(&path).map_err(|source| failed(&path, source))?;
+            create_private_directory(&path).map_err(|source| failed(&path, source))?;
         }
         // Other users of the host must not be able to bypass the API's access control.
         std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))
@@ -261,14 +261,14 @@ impl Blobs {
     }
 
     async fn publish(&self, draft: &Path, digest: &Digest) -> io::Result<()> {
-        let target = self.path(digest);
-        let directory = target.parent().expect("a blob's path has a folder");
-        let path = directory.to_owned();
-        tokio::task::spawn_blocking(move || create_directory(&path)).await??;
-        fs::File::open(draft).await?.sync_all().await?;
-        touch(draft);
-        fs::rename(draft, &target).await?;
-        fs::File::open(directory).await?.sync_all().await
+        let (draft, target) = (draft.to_owned(), self.path(digest));
+        let publish = move || {
+            create_private_directory(target.parent().expect("a blob's path has a directory"))?;
+            File::open(&draft)?.sync_all()?;
+            touch(&draft);
+            isopod_fs::rename(&draft, &target)
+        };
+        tokio::task::spawn_blocking(publish).await?
     }
 
     /// Cancels an upload.

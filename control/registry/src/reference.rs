@@ -67,13 +67,7 @@ impl Digest {
     }
 
     pub(crate) fn finish(hasher: Sha256) -> Digest {
-        use std::fmt::Write as _;
-        let mut text = String::with_capacity(71);
-        text.push_str("sha256:");
-        for byte in hasher.finalize() {
-            write!(text, "{byte:02x}").expect("writing to a string");
-        }
-        Digest(text)
+        Digest(format!("sha256:{}", hex::encode(hasher.finalize())))
     }
 
     pub(crate) fn as_str(&self) -> &str {

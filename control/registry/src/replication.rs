@@ -11,11 +11,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::BodyExt as _;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use isopod_http::Pool;
 use tokio::time::Instant;
 
 use crate::blobs::{Blobs, touch};
@@ -61,15 +57,14 @@ impl PeerRegistries for NoPeers {
 
 /// Sends requests to the other members over mutual TLS.
 pub struct TlsPeers<F> {
-    client: Client<HttpsConnector<HttpConnector>, Body>,
+    client: Pool,
     addresses: F,
 }
 
 impl<F: Fn() -> Vec<String> + Send + Sync> TlsPeers<F> {
     /// `tls` presents the member's certificate; `addresses` returns the current addresses of the other members.
     pub fn new(tls: rustls::ClientConfig, addresses: F) -> TlsPeers<F> {
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().build();
-        TlsPeers { client: Client::builder(TokioExecutor::new()).build(connector), addresses }
+        TlsPeers { client: Pool::tcp(Some(tls)), addresses }
     }
 }
 
@@ -82,8 +77,7 @@ impl<F: Fn() -> Vec<String> + Send + Sync> PeerRegistries for TlsPeers<F> {
         let client = self.client.clone();
         async move {
             *request.uri_mut() = format!("https://{address}{}", request.uri()).parse()?;
-            let response = client.request(request).await?;
-            Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
+            Ok(client.send(request).await?.map(isopod_http::boxed))
         }
         .boxed()
     }

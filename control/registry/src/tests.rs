@@ -50,7 +50,7 @@ struct Fixture {
 }
 
 async fn fixture(limits: Limits) -> Fixture {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let (store, driver) = Store::open(Config::new(directory.path().join("store"))).await.expect("opens");
     let stop = CancellationToken::new();
     tokio::spawn(driver.run(stop.clone()));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_reconcile::cache::{Delta, ObjectKey};
-use isopod_spec::backoff::exponential;
+use isopod_retry::exponential;
 use isopod_spec::helpers;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;

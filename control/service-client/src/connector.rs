@@ -4,16 +4,14 @@ use std::future::ready;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{Sink, SinkExt as _, StreamExt as _};
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use hyper::upgrade::Upgraded;
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
+use isopod_http::Io;
 use isopod_kubelet_client::body::{BoxError, read_response};
 use isopod_kubelet_client::node_api::NodeApi;
 use isopod_raft_store::Store;
@@ -22,7 +20,6 @@ use isopod_spec::{helpers, registry};
 use isopod_storage::stored::try_decode;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_tungstenite::WebSocketStream;
@@ -49,16 +46,6 @@ pub struct Network {
     pub nodes: Arc<dyn NodeApi>,
 }
 
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
-impl Connection for Box<dyn Stream> {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
 #[derive(Clone)]
 pub(crate) struct Connector {
     pub(crate) network: Network,
@@ -71,23 +58,8 @@ pub(crate) struct Connector {
     pub(crate) plain_to_pods: bool,
 }
 
-impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<Box<dyn Stream>>;
-    type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, origin: Uri) -> Self::Future {
-        let connector = self.clone();
-        Box::pin(async move { connector.connect(&origin).await.map(TokioIo::new) })
-    }
-}
-
 impl Connector {
-    async fn connect(&self, origin: &Uri) -> Result<Box<dyn Stream>, BoxError> {
+    pub(crate) async fn connect(&self, origin: &Uri) -> Result<Box<dyn Io>, BoxError> {
         let (host, port) = (origin.host().unwrap_or_default(), origin.port_u16().unwrap_or(443));
         let Some((uid, name)) = host.split_once('.').filter(|_| origin.scheme_str() == Some(POD)) else {
             return self.dial(host.trim_matches(['[', ']']), port).await;
@@ -109,7 +81,7 @@ impl Connector {
         Ok(try_decode(entry.ok_or_else(|| format!("{} {name:?} not found", kind.singular))?)?)
     }
 
-    async fn dial(&self, host: &str, port: u16) -> Result<Box<dyn Stream>, BoxError> {
+    async fn dial(&self, host: &str, port: u16) -> Result<Box<dyn Io>, BoxError> {
         let stream = TcpStream::connect((host, port))
             .await
             .map_err(|error| format!("dial tcp {host}:{port}: {error}"))?;
@@ -117,14 +89,14 @@ impl Connector {
         self.secure(Box::new(stream)).await
     }
 
-    async fn secure(&self, stream: Box<dyn Stream>) -> Result<Box<dyn Stream>, BoxError> {
+    async fn secure(&self, stream: Box<dyn Io>) -> Result<Box<dyn Io>, BoxError> {
         match Box::pin(self.tls.connect(self.server.clone(), stream)).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(format!("TLS handshake failed: {error}").into()),
         }
     }
 
-    async fn forward(&self, node: &Node, path: &str) -> Result<Box<dyn Stream>, BoxError> {
+    async fn forward(&self, node: &Node, path: &str) -> Result<Box<dyn Io>, BoxError> {
         let mut headers = HeaderMap::new();
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
@@ -145,7 +117,7 @@ impl Connector {
 }
 
 /// The data channel of a session for one port. The first message of each channel only holds the port.
-fn byte_stream(socket: WebSocketStream<TokioIo<Upgraded>>) -> Box<dyn Stream> {
+fn byte_stream(socket: WebSocketStream<TokioIo<Upgraded>>) -> Box<dyn Io> {
     let (sink, source) = socket.split();
     let messages = source.filter(|message| ready(!matches!(message, Ok(other) if !other.is_binary())));
     let data = messages.enumerate().filter_map(|(index, message)| {

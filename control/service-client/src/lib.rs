@@ -14,11 +14,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::uri::Authority;
 use http::{HeaderValue, Request, Response, Uri, header};
-use http_body_util::{BodyExt as _, Full};
-use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use isopod_http::Pool;
 use isopod_kubelet_client::body::ResponseBody;
 use isopod_raft_store::Store;
+use reqwest::redirect::Policy;
 use rustls::client::ResolvesClientCert;
 use rustls_pki_types::ServerName;
 
@@ -44,10 +43,15 @@ pub enum Destination {
 
 /// A client of one destination.
 pub struct Client {
-    http: legacy::Client<Connector, Full<Bytes>>,
+    transport: Transport,
     store: Store,
-    destination: Destination,
     authority: Authority,
+}
+
+enum Transport {
+    /// To a URL, by the proxy variables, as in kube-apiserver.
+    External(reqwest::Client),
+    Service(Pool, ServicePort),
 }
 
 impl Client {
@@ -61,28 +65,41 @@ impl Client {
         trust: Trust<'_>,
         certificate: Option<Arc<dyn ResolvesClientCert>>,
     ) -> Result<Client, String> {
-        let (authority, namespace) = match &destination {
-            Destination::Host(authority) => (authority.clone(), ""),
+        let authority = match &destination {
+            Destination::Host(authority) => authority.clone(),
             Destination::Service(ServicePort { namespace, name, port }) => {
                 let authority = format!("{name}.{namespace}.svc:{port}").parse::<Authority>();
-                (authority.map_err(|error| format!("invalid service name: {error}"))?, namespace.as_str())
+                authority.map_err(|error| format!("invalid service name: {error}"))?
             }
         };
         let host = authority.host().trim_matches(['[', ']']).to_owned();
-        let connector = Connector {
-            network: network.clone(),
-            namespace: namespace.into(),
-            server: ServerName::try_from(host)
-                .map_err(|error| format!("invalid host {authority}: {error}"))?,
-            tls: tls::connector(trust, certificate)?,
-            plain_to_pods: matches!(trust, Trust::Cluster),
+        let server =
+            ServerName::try_from(host).map_err(|error| format!("invalid host {authority}: {error}"))?;
+        let tls = tls::config(trust, certificate)?;
+        let transport = match destination {
+            Destination::Host(_) => {
+                let client = isopod_http::external(tls).redirect(Policy::none());
+                let client = client.pool_idle_timeout(IDLE_TIMEOUT).pool_max_idle_per_host(IDLE_MAX).build();
+                Transport::External(client.map_err(|error| causes(&error))?)
+            }
+            Destination::Service(service) => {
+                let connector = Connector {
+                    network: network.clone(),
+                    namespace: service.namespace.as_str().into(),
+                    server,
+                    tls: Arc::new(tls).into(),
+                    plain_to_pods: matches!(trust, Trust::Cluster),
+                };
+                let mut settings = Pool::builder();
+                settings.pool_idle_timeout(IDLE_TIMEOUT).pool_max_idle_per_host(IDLE_MAX);
+                let pool = Pool::new(&settings, move |origin| {
+                    let connector = connector.clone();
+                    Box::pin(async move { connector.connect(&origin).await })
+                });
+                Transport::Service(pool, service)
+            }
         };
-        let http = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_max_idle_per_host(IDLE_MAX)
-            .build(connector);
-        Ok(Client { http, store: network.store.clone(), destination, authority })
+        Ok(Client { transport, store: network.store.clone(), authority })
     }
 
     /// The destination's URL without a path, for messages.
@@ -92,26 +109,30 @@ impl Client {
 
     /// Sends a request whose URI is a path, and returns when the response's headers arrive. The caller sets the timeout.
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, String> {
-        let mut origins = match &self.destination {
-            Destination::Host(authority) => vec![format!("{}://{authority}", connector::DIRECT)],
-            Destination::Service(service) => {
-                service.resolve(&self.store.snapshot()).map_err(|unresolved| unresolved.message)?
-            }
-        };
         let (mut parts, body) = request.into_parts();
         let host = HeaderValue::from_str(self.authority.as_str()).map_err(|error| error.to_string())?;
         parts.headers.insert(header::HOST, host);
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
+        let (pool, service) = match &self.transport {
+            Transport::Service(pool, service) => (pool, service),
+            Transport::External(client) => {
+                let request = client.request(parts.method, format!("{}{path}", self.origin()));
+                let response = request.headers(parts.headers).body(body).send().await;
+                let response = Response::<reqwest::Body>::from(response.map_err(|error| causes(&error))?);
+                return Ok(response.map(isopod_http::boxed));
+            }
+        };
+        let mut origins = service.resolve(&self.store.snapshot()).map_err(|unresolved| unresolved.message)?;
         let mut failure = String::new();
         for _ in 0..origins.len().min(ATTEMPTS_MAX) {
             let origin = origins.swap_remove(rand::random_range(0..origins.len()));
-            let mut request = Request::new(Full::new(body.clone()));
+            let mut request = Request::new(isopod_http::full(body.clone()));
             *request.uri_mut() =
                 format!("{origin}{path}").parse::<Uri>().map_err(|error| error.to_string())?;
             *request.method_mut() = parts.method.clone();
             *request.headers_mut() = parts.headers.clone();
-            match self.http.request(request).await {
-                Ok(response) => return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
+            match pool.send(request).await {
+                Ok(response) => return Ok(response.map(isopod_http::boxed)),
                 Err(error) if error.is_connect() => failure = causes(&error),
                 Err(error) => return Err(causes(&error)),
             }
@@ -121,8 +142,6 @@ impl Client {
 }
 
 /// The causes of a client error, whose own message is uninformative.
-fn causes(error: &legacy::Error) -> String {
-    let causes: Vec<String> =
-        std::iter::successors(error.source(), |cause| (*cause).source()).map(ToString::to_string).collect();
-    if causes.is_empty() { error.to_string() } else { causes.join(": ") }
+fn causes(error: &dyn Error) -> String {
+    isopod_retry::chain(error.source().unwrap_or(error))
 }

@@ -105,7 +105,7 @@ async fn join_once(
     let failed = |source| data_dir::Error::Io { path: data_dir.clone(), source };
     let (existed, earlier) = (data_dir.exists(), ca::read_private(&key_file)?);
     request.key = earlier.clone().unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
-    isopod_raft_store::disk::create_directory(data_dir).map_err(failed)?;
+    isopod_fs::create_private_directory(data_dir).map_err(failed)?;
     ca::write_private(&key_file, request.key.as_bytes())?;
     let intent = options.intent.cloned().unwrap_or_default();
     let joined = join::join_with_intent(server, authority, &request, intent).await;

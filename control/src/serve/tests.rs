@@ -43,7 +43,7 @@ struct Host {
 
 impl Host {
     async fn start() -> Arc<Host> {
-        let directory = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let any: SocketAddr = "127.0.0.1:0".parse().expect("an address");
         let member = Box::pin(Member::start(Config {
             data_dir: directory.path().to_owned(),
@@ -57,7 +57,7 @@ impl Host {
             limits: Limits::default(),
         }))
         .await
-        .expect("a member in an empty folder");
+        .expect("a member in an empty directory");
         let authority = CertificateAuthority::load_or_create(directory.path()).expect("the member's own");
         let (address, shutdown) = (member.api_address(), CancellationToken::new());
         let stop = shutdown.clone();

@@ -21,7 +21,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use isopod_raft_store::{Compare, Entry, KeyRange, Revision, Snapshot, Store, Txn, TxnResponse};
-use isopod_spec::backoff;
 use isopod_spec::registry::{self, Kinds};
 use isopod_spec::resource::{Kind, Object, Resource, Target, Typed};
 use isopod_spec::status::Status;
@@ -280,7 +279,8 @@ impl Objects {
             return newer;
         }
         let failures = u32::try_from(tried - TRIES_AT_ONCE + 1).unwrap_or(u32::MAX);
-        let longest = backoff::exponential(Duration::from_millis(2), Duration::from_millis(64), failures);
+        let longest =
+            isopod_retry::exponential(Duration::from_millis(2), Duration::from_millis(64), failures);
         tokio::time::sleep(longest.mul_f64(rand::random())).await;
         self.store.snapshot()
     }

@@ -59,7 +59,7 @@ async fn saved(running: &Running, directory: &Path) -> (PathBuf, Saved) {
 
 #[tokio::test]
 async fn a_restored_store_has_the_same_entries_in_a_new_cluster() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let old = filled(&directory.path().join("old")).await;
     let (file, saved) = saved(&old, directory.path()).await;
     assert_eq!((saved.keys, saved.revision), (7, Revision(21)));
@@ -84,7 +84,7 @@ async fn a_restored_store_has_the_same_entries_in_a_new_cluster() {
 
 #[tokio::test]
 async fn a_file_that_is_cut_short_or_damaged_restores_nothing() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let old = filled(&directory.path().join("old")).await;
     let (file, _) = saved(&old, directory.path()).await;
     old.close().await;
@@ -103,7 +103,7 @@ async fn a_file_that_is_cut_short_or_damaged_restores_nothing() {
 
 #[tokio::test]
 async fn nothing_is_restored_over_a_store() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let dir = directory.path().join("old");
     let old = filled(&dir).await;
     let (file, _) = saved(&old, directory.path()).await;
@@ -116,7 +116,7 @@ async fn nothing_is_restored_over_a_store() {
 
 #[tokio::test]
 async fn a_member_recovers_with_all_that_is_in_its_log() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let config = Config::new(directory.path());
     let old = filled(directory.path()).await;
     let (cluster, values, last) = (old.store.cluster(), old.values(), old.store.snapshot().revision());
@@ -136,7 +136,7 @@ async fn a_member_recovers_with_all_that_is_in_its_log() {
 
 #[test]
 fn there_is_nothing_to_recover_in_an_empty_directory() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let error = recover(&Config::new(directory.path())).expect_err("it is empty");
     assert!(matches!(error, BackupError::Nothing { .. }), "{error:?}");
 }

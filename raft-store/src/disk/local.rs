@@ -1,8 +1,8 @@
 //! A directory of this machine's file system.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,8 +12,6 @@ use crate::error::OpenError;
 /// Held open and locked while the directory is in use; its content is unused.
 const LOCK_FILE: &str = "lock";
 
-/// Owner-only access, because the directory holds the cluster's secrets.
-const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 pub(crate) struct LocalDisk {
@@ -29,7 +27,7 @@ impl LocalDisk {
     pub(crate) fn open(dir: &Path) -> Result<Self, OpenError> {
         let fail =
             |action: Action, path: &Path, source| OpenError::from(DiskError::new(action, path, source));
-        create_directory(dir).map_err(|error| fail(Action::MakeFolder, dir, error))?;
+        isopod_fs::create_private_directory(dir).map_err(|error| fail(Action::MakeFolder, dir, error))?;
         let path = dir.join(LOCK_FILE);
         let lock = OpenOptions::new().create(true).truncate(false).write(true).mode(FILE_MODE).open(&path);
         let lock = lock.map_err(|error| fail(Action::Open, &path, error))?;
@@ -47,19 +45,6 @@ impl LocalDisk {
 pub(crate) fn file_to_read(path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
     let file = File::open(path).map_err(|error| DiskError::new(Action::Open, path, error))?;
     Ok(Arc::new(LocalFile { file, path: path.to_owned() }))
-}
-
-/// Creates the directory and its missing parents, for their owner only, and syncs their names: a directory that a power
-/// loss removes takes all acknowledged data with it.
-pub fn create_directory(dir: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> =
-        dir.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
-    DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(dir)?;
-    for made in missing {
-        let parent = made.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
-    }
-    Ok(())
 }
 
 impl Disk for LocalDisk {
@@ -90,7 +75,8 @@ impl Disk for LocalDisk {
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let path = self.path(from);
-        fs::rename(&path, self.path(to)).map_err(|error| DiskError::new(Action::Rename, &path, error))
+        isopod_fs::rename_unsynced(&path, &self.path(to))
+            .map_err(|error| DiskError::new(Action::Rename, &path, error))
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
@@ -152,18 +138,18 @@ mod tests {
 
     #[test]
     fn the_directory_and_its_files_are_owner_only() {
-        let parent = tempfile::tempdir().expect("a temporary folder");
+        let parent = tempfile::tempdir().expect("a temporary directory");
         let dir = parent.path().join("a/b");
         let disk = LocalDisk::open(&dir).expect("it can be made");
         disk.create("file").expect("it can be made");
         let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
-        assert_eq!(mode(&dir), DIRECTORY_MODE);
+        assert_eq!(mode(&dir), 0o700);
         assert_eq!((mode(&dir.join("file")), mode(&dir.join(LOCK_FILE))), (FILE_MODE, FILE_MODE));
     }
 
     #[test]
     fn files_read_back_what_was_written_and_end_where_they_end() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let disk = LocalDisk::open(dir.path()).expect("it can be made");
         let file = disk.create("a").expect("it can be made");
         file.write_at(4, b"data").expect("there is space");

@@ -11,7 +11,7 @@ use crate::running::{Running, put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_increment_is_lost_or_made_twice() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     running.put("/counter", "0").await;
     let mut tasks = JoinSet::new();
@@ -51,7 +51,7 @@ async fn increment(store: &Store) {
 async fn watchers_that_join_at_any_time_see_every_change_once() {
     const WRITERS: usize = 6;
     const WRITES: usize = 150;
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     let store = &running.store;
     let last = Revision((1 + WRITERS * WRITES) as u64);

@@ -9,7 +9,7 @@ use crate::running::{Running, config};
 
 /// A directory with some writes in its log, and the paths of its files.
 async fn written() -> (tempfile::TempDir, PathBuf, PathBuf) {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     for number in 0..20 {
         running.put(&format!("/a/{number}"), "some value").await;
@@ -22,7 +22,7 @@ async fn written() -> (tempfile::TempDir, PathBuf, PathBuf) {
 
 fn find(dir: &Path, ending: &str) -> PathBuf {
     let mut paths =
-        fs::read_dir(dir).expect("the folder is there").map(|entry| entry.expect("readable").path());
+        fs::read_dir(dir).expect("the directory is there").map(|entry| entry.expect("readable").path());
     paths.find(|path| path.to_string_lossy().ends_with(ending)).expect("there is one")
 }
 
@@ -33,7 +33,8 @@ fn tamper(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn content(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let paths = fs::read_dir(dir).expect("the folder is there").map(|entry| entry.expect("readable").path());
+    let paths =
+        fs::read_dir(dir).expect("the directory is there").map(|entry| entry.expect("readable").path());
     let mut files: Vec<_> = paths.map(|path| (path.clone(), fs::read(path).expect("readable"))).collect();
     files.sort();
     files
@@ -121,7 +122,7 @@ async fn a_format_that_no_checksum_proves_is_damage() {
 
 #[tokio::test]
 async fn a_directory_that_cannot_be_created_is_reported() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("file");
     fs::write(&file, b"not a folder").expect("writable");
     let error = Running::open_with(Config::new(file.join("store"))).await.err().expect("it must not open");

@@ -9,7 +9,7 @@ use crate::running::{Running, put};
 
 #[tokio::test]
 async fn a_write_is_seen_by_reads_and_watches_at_its_revision() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     let store = &running.store;
     let mut watch = store.watch(KeyRange::prefix("/a/"), Revision::FIRST).expect("nothing is compacted");
@@ -28,7 +28,7 @@ async fn a_write_is_seen_by_reads_and_watches_at_its_revision() {
 
 #[tokio::test]
 async fn a_failed_compare_is_an_answer_and_not_an_error() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     let create = Txn { compares: vec![Compare::Absent(Bytes::from_static(b"a"))], ops: vec![put("a", "1")] };
     let first = running.store.propose(create.clone()).await.expect("it commits");
@@ -40,7 +40,7 @@ async fn a_failed_compare_is_an_answer_and_not_an_error() {
 
 #[tokio::test]
 async fn a_transaction_that_is_too_large_or_changes_a_key_twice_is_refused() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     let large = Txn::of(vec![Op::Put(Bytes::from_static(b"a"), Bytes::from(vec![0; 9 << 20]))]);
     let refused = running.store.propose(large).await.expect_err("over the limit");
@@ -53,7 +53,7 @@ async fn a_transaction_that_is_too_large_or_changes_a_key_twice_is_refused() {
 
 #[tokio::test]
 async fn waiting_for_a_revision_ends_when_it_is_applied_or_time_is_up() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     let store = running.store.clone();
     let wait = tokio::spawn(async move { store.wait_applied(Revision(2), Duration::from_secs(60)).await });
@@ -69,7 +69,7 @@ async fn waiting_for_a_revision_ends_when_it_is_applied_or_time_is_up() {
 
 #[tokio::test]
 async fn a_closed_store_still_reads_and_refuses_the_rest() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     let store = running.store.clone();
     store.propose(Txn::of(vec![put("a", "1")])).await.expect("it commits");

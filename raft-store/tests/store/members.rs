@@ -109,7 +109,7 @@ fn leads(member: &Member) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_one_member_acknowledges_every_member_reads() {
-    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
+    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary directory"));
     let members = three(&network, directory.path()).await;
     for round in 0..20_usize {
         let written = members[round % 3].put("/a", &round.to_string()).await;
@@ -125,7 +125,7 @@ async fn what_one_member_acknowledges_every_member_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_and_watches_go_on_over_the_loss_of_the_leader() {
-    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
+    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary directory"));
     let members = three(&network, directory.path()).await;
     let (leaders, rest): (Vec<Member>, Vec<Member>) = members.into_iter().partition(leads);
     let from = rest[0].store.snapshot().revision();
@@ -148,7 +148,7 @@ async fn writes_and_watches_go_on_over_the_loss_of_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_ends_loses_no_write_and_a_member_that_comes_back_has_all() {
-    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
+    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary directory"));
     let mut members = Vec::from(three(&network, directory.path()).await);
     for round in 0..3 {
         let leader = members.iter().position(leads).expect("one leads");
@@ -176,7 +176,7 @@ async fn a_leader_that_ends_loses_no_write_and_a_member_that_comes_back_has_all(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_removed_ends_and_says_so() {
-    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
+    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary directory"));
     let [first, second, third] = three(&network, directory.path()).await;
     let id = third.store.id();
     second.store.change_membership(MembershipChange::Remove(id)).await.expect("it is removed");

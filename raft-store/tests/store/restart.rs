@@ -19,7 +19,7 @@ fn content(state: &Snapshot) -> Vec<(Vec<u8>, Vec<u8>, u64, u64)> {
 }
 
 fn files(dir: &Path, ending: &str) -> Vec<String> {
-    let names = std::fs::read_dir(dir).expect("the folder is there");
+    let names = std::fs::read_dir(dir).expect("the directory is there");
     let names =
         names.map(|entry| entry.expect("it can be read").file_name().into_string().expect("ours are UTF-8"));
     let mut names: Vec<String> = names.filter(|name| name.ends_with(ending)).collect();
@@ -29,7 +29,7 @@ fn files(dir: &Path, ending: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn everything_acknowledged_is_there_again_with_its_revisions() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     for round in 0..50 {
         running.put(&format!("/a/{}", round % 7), &format!("value {round}")).await;
@@ -48,8 +48,8 @@ async fn everything_acknowledged_is_there_again_with_its_revisions() {
 
 #[tokio::test]
 async fn a_copy_taken_while_it_runs_holds_everything_acknowledged_by_then() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let copy = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let copy = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     for round in 0..20 {
         running.put(&format!("/a/{round}"), "value").await;
@@ -67,7 +67,7 @@ async fn a_copy_taken_while_it_runs_holds_everything_acknowledged_by_then() {
 
 #[tokio::test]
 async fn the_log_is_cut_behind_a_snapshot_and_the_state_stays() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut before = Vec::new();
     let mut revision = Revision::FIRST;
     for run in 0..3 {
@@ -91,7 +91,7 @@ async fn the_log_is_cut_behind_a_snapshot_and_the_state_stays() {
 
 #[tokio::test]
 async fn a_watch_resumes_after_a_restart_or_reports_compaction() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open_with(eager(dir.path())).await.expect("it opens");
     let value = "x".repeat(64 << 10);
     for round in 0..20 {
@@ -120,7 +120,7 @@ async fn a_watch_resumes_after_a_restart_or_reports_compaction() {
 
 #[tokio::test]
 async fn the_same_log_gives_the_same_snapshot_bytes() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     for round in 0..40 {
         running.put(&format!("/a/{}", round % 7), &format!("value {round}")).await;
@@ -129,7 +129,7 @@ async fn the_same_log_gives_the_same_snapshot_bytes() {
     running.close().await;
     let mut snapshots = Vec::new();
     for _ in 0..2 {
-        let copy = tempfile::tempdir().expect("a temporary folder");
+        let copy = tempfile::tempdir().expect("a temporary directory");
         for name in files(dir.path(), "") {
             std::fs::copy(dir.path().join(&name), copy.path().join(&name)).expect("it can be copied");
         }
@@ -147,7 +147,7 @@ async fn the_same_log_gives_the_same_snapshot_bytes() {
 
 #[tokio::test]
 async fn a_directory_opens_once_at_a_time() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let running = Running::open(dir.path()).await;
     let second = Running::open_with(config(dir.path())).await.err().expect("it is taken");
     assert!(matches!(second, OpenError::Locked { .. }), "{second:?}");
@@ -159,7 +159,7 @@ async fn a_directory_opens_once_at_a_time() {
 
 #[tokio::test]
 async fn a_directory_of_another_member_is_refused() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     Running::open(dir.path()).await.close().await;
     let other = Config { member: isopod_raft_store::MemberId(2), ..config(dir.path()) };
     let error = Running::open_with(other).await.err().expect("it is not ours");

@@ -25,7 +25,7 @@ pub(crate) fn put(key: &str, value: &str) -> Op {
 
 impl Running {
     pub(crate) async fn open(dir: &Path) -> Self {
-        Self::open_with(config(dir)).await.expect("the folder opens")
+        Self::open_with(config(dir)).await.expect("the directory opens")
     }
 
     pub(crate) async fn open_with(config: Config) -> Result<Self, OpenError> {

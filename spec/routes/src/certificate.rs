@@ -1,10 +1,10 @@
 //! Reads the certificate chain and the key of a TLS Secret.
 
+use isopod_tls::pem;
 use k8s_openapi::api::core::v1::Secret;
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls_pki_types::ServerName;
 
 /// The Secret's key of the certificate chain.
 pub const CHAIN: &str = "tls.crt";
@@ -17,13 +17,17 @@ pub fn load(secret: &Secret) -> Result<CertifiedKey, String> {
         let value = secret.data.as_ref().and_then(|data| data.get(name)).filter(|value| !value.0.is_empty());
         value.map(|value| value.0.as_slice()).ok_or_else(|| format!("it has no {name}"))
     };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(data(CHAIN)?).collect();
-    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = pem::certificates(data(CHAIN)?).ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| format!("{CHAIN} is not a PEM certificate chain"))?;
-    let key = PrivateKeyDer::from_pem_slice(data(KEY)?)
-        .map_err(|_| format!("{KEY} is not an unencrypted PEM private key"))?;
-    let provider = rustls::crypto::ring::default_provider();
-    CertifiedKey::from_der(chain, key, &provider).map_err(|error| match error {
+    let key =
+        pem::private_key(data(KEY)?).map_err(|_| format!("{KEY} is not an unencrypted PEM private key"))?;
+    if pem::is_before_version_3(&chain[0]) {
+        return Err(format!("the first certificate in {CHAIN} {}", pem::NEEDS_VERSION_3));
+    }
+    let key = isopod_tls::provider().key_provider.load_private_key(key);
+    let key = key.map_err(|_| format!("{KEY} is not a supported key: use {}", pem::SUPPORTED_KEYS))?;
+    let certified = CertifiedKey::new(chain, key);
+    certified.keys_match().map(|()| certified).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
             format!("{KEY} does not match the first certificate in {CHAIN}")
         }

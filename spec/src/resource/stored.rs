@@ -152,6 +152,7 @@ pub fn join(plain: Vec<u8>, managed: Option<&str>) -> Vec<u8> {
 }
 
 /// The stored bytes of an object. The object has a name.
+#[inline(never)]
 pub(crate) fn encode<T: Metadata<Ty = ObjectMeta> + Serialize>(object: &T) -> Vec<u8> {
     let mut out = Vec::with_capacity(1024);
     out.extend_from_slice(STORED_PREFIX);

@@ -69,9 +69,10 @@ pub(crate) async fn watch(
             (None, revision)
         }
     };
+    let store = api.objects.store();
     let events = match selection.term() {
-        Some(term) => api.objects.store().watch_of(term, range, from),
-        None => api.objects.store().watch(range, from),
+        Some(term) => store.watch_of(term, range, from),
+        None => store.watch(range, from),
     };
     let events = match events {
         Ok(events) => events,
@@ -87,10 +88,10 @@ pub(crate) async fn watch(
         ..Subject::default()
     };
     let bookmark_every = options.bookmarks.then_some(api.times.bookmark);
+    let bookmark = bookmark_every.map(bookmark_after);
     let lives = sleep(lifetime(options.timeout, rand::random()));
     let end = api.shutdown.clone().run_until_cancelled_owned(lives).map(|_| Wakeup::End).boxed();
-    let partitioned =
-        termination::partitioned(api.objects.store().leadership()).map(|()| Wakeup::End).boxed();
+    let partitioned = termination::partitioned(store.leadership()).map(|()| Wakeup::End).boxed();
     let outdated = definition.clone().map(|definition| definition.ended().map(|()| Wakeup::Outdated).boxed());
     let watching = ActiveWatch {
         definition,
@@ -102,12 +103,7 @@ pub(crate) async fn watch(
         initial_events_end: options.initial_events_end.then_some(from),
         events,
         bookmark_every,
-        timers: bookmark_every
-            .map(bookmark_after)
-            .into_iter()
-            .chain([end, partitioned])
-            .chain(outdated)
-            .collect(),
+        timers: bookmark.into_iter().chain([end, partitioned]).chain(outdated).collect(),
         columns: Columns::Shown,
         recent: Arc::clone(&api.recent),
         has_ended: false,

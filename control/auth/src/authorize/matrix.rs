@@ -172,7 +172,7 @@ fn monitor() -> Identity {
 }
 
 #[test]
-fn strangers_may_do_nothing_and_known_callers_ask_about_themselves() {
+fn anonymous_callers_may_do_nothing_and_authenticated_ones_review_themselves() {
     assert_eq!(allowed(&Identity::anonymous()), BTreeSet::new());
     for caller in [
         known("jane"),

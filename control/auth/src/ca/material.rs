@@ -1,11 +1,10 @@
 //! The CA's files in `<data>/pki`. They change together: all of them are first written into one journal file, from which
 //! an interrupted write is completed.
 
-use std::fs::{self, File};
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
-use isopod_raft_store::disk::create_directory;
+use isopod_fs::create_private_directory;
 use serde::{Deserialize, Serialize};
 
 use super::{Error, read_private, write_private};
@@ -46,7 +45,7 @@ impl Material {
 
     pub(super) fn write(&self, data_dir: &Path) -> Result<(), Error> {
         let directory = data_dir.join("pki");
-        create_directory(&directory).map_err(|source| Error::Io { path: directory, source })?;
+        create_private_directory(&directory).map_err(|source| Error::Io { path: directory, source })?;
         write_private(&data_dir.join(JOURNAL), &serde_json::to_vec(self).expect("it has only strings"))?;
         Material::finish_writing(data_dir)
     }
@@ -57,7 +56,7 @@ impl Material {
         let directory = data_dir.join("pki");
         let failed = |source: io::Error| Error::Io { path: directory.clone(), source };
         // The process that wrote the journal may have ended before it synced the directory.
-        let sync = || File::open(&directory).and_then(|directory| directory.sync_all()).map_err(failed);
+        let sync = || isopod_fs::sync_directory(&directory).map_err(failed);
         sync()?;
         write_private(&data_dir.join(KEY), material.key_pem.as_bytes())?;
         write_private(&data_dir.join(CERTIFICATE), material.certificate_pem.as_bytes())?;

@@ -12,7 +12,6 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::Material;
@@ -29,14 +28,13 @@ pub(crate) struct Version {
 
 impl Version {
     pub(super) fn new(material: Material) -> Result<Version, rcgen::Error> {
-        let trusted = CertificateDer::pem_slice_iter(material.certificate_pem.as_bytes());
-        let trusted: Vec<_> = trusted.collect::<Result<_, _>>().map_err(|_| Invalid)?;
+        let trusted = isopod_tls::pem::certificates(&material.certificate_pem).map_err(|_| Invalid)?;
         let signer = trusted.first().ok_or(Invalid)?;
         let issuer = Issuer::from_ca_cert_der(signer, KeyPair::from_pem(&material.key_pem)?)?;
         let not_after = X509Certificate::from_der(signer).map_err(|_| Invalid)?.1.validity().not_after;
         let mut roots = RootCertStore::empty();
         trusted.iter().try_for_each(|certificate| roots.add(certificate.clone())).map_err(|_| Invalid)?;
-        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+        let (roots, provider) = (Arc::new(roots), isopod_tls::provider());
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
         Ok(Version {

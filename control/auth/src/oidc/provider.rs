@@ -4,7 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use reqwest::{Certificate, Client, Url};
+use isopod_tls::Trust;
+use reqwest::{Client, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
@@ -46,19 +47,16 @@ impl Provider {
         if !Url::parse(issuer).is_ok_and(is_valid) {
             return Err(format!("the issuer {issuer:?} is not an https URL without query and fragment"));
         }
-        // Fails only if a provider is already installed.
-        rustls::crypto::ring::default_provider().install_default().ok();
-        let mut client = Client::builder().https_only(true).timeout(REQUEST_TIMEOUT);
-        if let Some(path) = ca_file {
+        let bundle = |path: &Path| {
             let pem =
                 std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-            let roots = Certificate::from_pem_bundle(&pem).ok().filter(|roots| !roots.is_empty());
-            client = client
-                .tls_certs_only(roots.ok_or_else(|| format!("{} has no PEM certificate", path.display()))?);
-        }
+            Trust::bundle(&pem).map_err(|_| format!("{} has no PEM certificate", path.display()))
+        };
+        let trust = ca_file.map_or_else(|| Ok(Trust::system()), bundle)?;
+        let client = isopod_http::external(trust.config()).https_only(true).timeout(REQUEST_TIMEOUT);
         Ok(Provider {
             issuer: issuer.to_owned(),
-            client: client.build().map_err(|error| format!("cannot load the trusted CAs: {error:?}"))?,
+            client: client.build().map_err(|error| isopod_retry::chain(&error))?,
             keys: ArcSwap::default(),
             fetched_at: Mutex::default(),
         })
@@ -107,14 +105,11 @@ impl Provider {
     }
 
     async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, FetchError> {
-        let mut response = self.client.get(url).send().await?.error_for_status()?;
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await? {
-            body.extend_from_slice(&chunk);
-            if body.len() > DOCUMENT_BYTES_MAX {
-                return Err(format!("{url} is larger than 1 MiB").into());
-            }
-        }
+        let response = self.client.get(url).send().await?.error_for_status()?;
+        let body =
+            isopod_http::read(isopod_http::boxed(reqwest::Body::from(response)), DOCUMENT_BYTES_MAX).await;
+        let body =
+            body.map_err(|error| format!("cannot read {url}, which may have at most 1 MiB: {error}"))?;
         serde_json::from_slice(&body).map_err(|error| format!("{url} is invalid: {error}").into())
     }
 }

@@ -1,8 +1,8 @@
 //! Verifies certificates against what the CA trusts at the time of the handshake.
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{DistinguishedName, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::ca::CertificateAuthority;
@@ -17,33 +17,6 @@ impl std::fmt::Debug for Verifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Verifier")
     }
-}
-
-/// The methods that both verifier traits have.
-macro_rules! delegate_signatures {
-    ($verifier:ident) => {
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            self.authority.current().$verifier.verify_tls12_signature(message, certificate, signature)
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            self.authority.current().$verifier.verify_tls13_signature(message, certificate, signature)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.authority.current().$verifier.supported_verify_schemes()
-        }
-    };
 }
 
 impl ServerCertVerifier for Verifier {
@@ -64,7 +37,7 @@ impl ServerCertVerifier for Verifier {
         )
     }
 
-    delegate_signatures!(servers);
+    isopod_tls::verify_signatures!();
 }
 
 impl ClientCertVerifier for Verifier {
@@ -85,5 +58,5 @@ impl ClientCertVerifier for Verifier {
         self.authority.current().clients.verify_client_cert(end_entity, intermediates, now)
     }
 
-    delegate_signatures!(clients);
+    isopod_tls::verify_signatures!();
 }

@@ -7,9 +7,8 @@ use std::io;
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::{CertificateError, DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::{CertificateError, OtherError, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::ca::AuthorityHash;
@@ -52,14 +51,7 @@ fn is_outside_validity(error: &rustls::Error) -> bool {
 
 #[derive(Debug)]
 pub(super) struct Verifier {
-    authority: AuthorityHash,
-    provider: Arc<CryptoProvider>,
-}
-
-impl Verifier {
-    pub(super) fn new(authority: AuthorityHash, provider: Arc<CryptoProvider>) -> Verifier {
-        Verifier { authority, provider }
-    }
+    pub(super) authority: AuthorityHash,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -75,7 +67,7 @@ impl ServerCertVerifier for Verifier {
         let authority = authority.ok_or(VerifyError::OtherCluster)?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
-        let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider))
+        let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), isopod_tls::provider())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
         usual.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now).map_err(
@@ -92,37 +84,7 @@ impl ServerCertVerifier for Verifier {
         )
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    isopod_tls::verify_signatures!();
 }
 
 #[cfg(test)]
@@ -140,7 +102,7 @@ mod tests {
         now: UnixTime,
     ) -> Result<ServerCertVerified, String> {
         let hash = AuthorityHash::of(&pinned.certificate_der());
-        let verifier = Verifier::new(hash, Arc::new(rustls::crypto::ring::default_provider()));
+        let verifier = Verifier { authority: hash };
         let own = server.issue_server("api", &[], names).expect("issued");
         let name = ServerName::try_from(API_NAME).expect("a name");
         let sent = [server.certificate_der(), pinned.certificate_der()];

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
+use isopod_tls::provider;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
 
-use super::{Error, provider};
+use super::Error;
 use crate::ca::{self, CertificateAuthority, IssuedCertificate};
 
 /// Issues a new certificate for the same names.
@@ -113,8 +113,7 @@ impl Held {
         roots: &[CertificateDer<'static>],
         version: usize,
     ) -> Result<Held, Error> {
-        let mut shown: Vec<_> =
-            CertificateDer::pem_slice_iter(issued.certificate_pem.as_bytes()).flatten().collect();
+        let mut shown = isopod_tls::pem::readable_certificates(&issued.certificate_pem);
         shown.extend_from_slice(roots);
         let key = CertifiedKey::from_der(shown, issued.key_der(), &provider()).map_err(Error::Certificate)?;
         Ok(Held { key: Arc::new(key), made_at: SystemTime::now(), version })

@@ -1,11 +1,10 @@
 //! The token signing key, `pki/sa.key` in the data directory. All members have the same key.
 
-use std::fs;
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use isopod_raft_store::disk::create_directory;
+use isopod_fs::create_private_directory;
 use rcgen::{KeyPair, PublicKeyData as _};
 use ring::rand::SystemRandom;
 use ring::signature::{
@@ -28,7 +27,8 @@ impl SigningKey {
     pub fn load_or_create(data_dir: &Path) -> Result<SigningKey, Error> {
         let path = data_dir.join(SERVICE_ACCOUNT_KEY);
         if path.exists() {
-            let pem = fs::read_to_string(&path).map_err(|source| Error::Io { path: path.clone(), source })?;
+            let pem =
+                isopod_fs::read_text(&path).map_err(|source| Error::Io { path: path.clone(), source })?;
             return SigningKey::of(pem).map_err(|source| Error::Damaged { path, source });
         }
         let key = SigningKey::generate()?;
@@ -44,7 +44,8 @@ impl SigningKey {
     /// Writes the key where [`SigningKey::load_or_create`] finds it.
     fn write(&self, data_dir: &Path) -> Result<(), Error> {
         let directory = data_dir.join("pki");
-        create_directory(&directory).map_err(|source| Error::Io { path: directory.clone(), source })?;
+        create_private_directory(&directory)
+            .map_err(|source| Error::Io { path: directory.clone(), source })?;
         write_private(&data_dir.join(SERVICE_ACCOUNT_KEY), self.pem.as_bytes())
     }
 

@@ -80,7 +80,7 @@ fn a_token_of_another_key_or_with_another_text_is_refused() {
 
 #[test]
 fn the_key_is_made_once_and_read_again() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let first = SigningKey::load_or_create(directory.path()).expect("made");
     let token = Tokens::new(first).sign(&claims());
     let again = SigningKey::load_or_create(directory.path()).expect("read");

@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use isopod_auth::ca;
-use isopod_raft_store::{BackupError, ClusterId, Founding, MemberId, Saved, disk};
+use isopod_raft_store::{BackupError, ClusterId, Founding, MemberId, Saved};
 use serde::{Deserialize, Serialize};
 
 use super::reset;
@@ -71,7 +71,7 @@ pub fn restore(data_dir: &Path, file: &Path) -> Result<Saved, RestoreError> {
         fs::remove_dir_all(&staging).map_err(failed)?;
     }
     let restored = isopod_raft_store::restore(&staging, file, MemberId(1))?;
-    fs::rename(&staging, data_dir.join("store")).map_err(failed)?;
+    isopod_fs::rename(&staging, &data_dir.join("store")).map_err(failed)?;
     let directory = DataDir { cluster: Some(restored.cluster), ..DataDir::unnamed() };
     directory.write(data_dir)?;
     Ok(restored)
@@ -194,7 +194,8 @@ impl DataDir {
     }
 
     fn write_at(&self, data_dir: &Path, version: ClusterVersion) -> Result<(), Error> {
-        disk::create_directory(data_dir).map_err(|source| Error::Io { path: data_dir.to_owned(), source })?;
+        isopod_fs::create_private_directory(data_dir)
+            .map_err(|source| Error::Io { path: data_dir.to_owned(), source })?;
         let stored = Stored {
             version: version.0,
             member: self.member.0,

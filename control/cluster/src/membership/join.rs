@@ -7,9 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use isopod_auth::ca::AuthorityHash;
 use isopod_auth::tls;
 use rustls_pki_types::ServerName;
@@ -260,23 +257,9 @@ async fn exchange(
     let request = Request::post(path)
         .header(header::HOST, server)
         .header(header::CONTENT_TYPE, "application/json")
-        .body(Full::new(Bytes::from(body)))
+        .body(isopod_http::full(body))
         .map_err(|_| Error::Answer { server: server.to_owned() })?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-    let talk = async {
-        let http_response = sender.send_request(request).await.map_err(failed)?;
-        let code = http_response.status();
-        let body = Limited::new(http_response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(|_| Error::Answer { server: server.to_owned() })?;
-        Ok((code, body.to_bytes()))
-    };
-    tokio::pin!(talk);
-    // Cancel-safe: if the connection ends first, the response is still awaited below.
-    tokio::select! {
-        http_response = &mut talk => http_response,
-        ended = connection => match ended {
-            Ok(()) => talk.await,
-            Err(source) => Err(failed(source)),
-        },
-    }
+    let (head, body) = isopod_http::exchange(Box::new(stream), request).await.map_err(failed)?.into_parts();
+    let body = isopod_http::read(body, RESPONSE_BYTES_MAX).await;
+    Ok((head.status, body.map_err(|_| Error::Answer { server: server.to_owned() })?))
 }

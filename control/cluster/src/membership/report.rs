@@ -3,14 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use isopod_http::{Body, Pool};
 use isopod_kubelet_client::body::BoxError;
 use isopod_raft_store::{Contact, Leadership, MemberId, Members, Progress};
 use serde::de::DeserializeOwned;
@@ -27,13 +22,12 @@ const REVISION_TIMEOUT: Duration = Duration::from_millis(500);
 const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// A client for other members' APIs, authenticated as a member.
-pub struct LeaderClient(Client<HttpsConnector<HttpConnector>, Empty<Bytes>>);
+pub struct LeaderClient(Pool);
 
 impl LeaderClient {
     /// Creates a client that presents the member's certificate and trusts only the cluster's CA.
     pub fn new(tls: rustls::ClientConfig) -> LeaderClient {
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().build();
-        LeaderClient(Client::builder(TokioExecutor::new()).build(connector))
+        LeaderClient(Pool::tcp(Some(tls)))
     }
 
     async fn list(&self, address: &str) -> Option<MemberList> {
@@ -48,22 +42,20 @@ impl LeaderClient {
         path: &str,
     ) -> Result<Option<T>, String> {
         let request = async {
-            let request = Request::get(format!("https://{address}{path}?from=here")).body(Empty::new())?;
-            let response = self.0.request(request).await?;
+            let request = Request::get(format!("https://{address}{path}?from=here")).body(Body::default())?;
+            let response = self.0.send(request).await?;
             match response.status() {
                 StatusCode::OK => {}
                 StatusCode::NOT_FOUND => return Ok(None),
                 status => return Err(format!("it responded with {status}").into()),
             }
-            let body = Limited::new(response.into_body(), LIST_BYTES_MAX).collect().await?;
-            Ok::<_, BoxError>(Some(serde_json::from_slice(&body.to_bytes())?))
+            let body = isopod_http::read(isopod_http::boxed(response.into_body()), LIST_BYTES_MAX).await?;
+            Ok::<_, BoxError>(Some(serde_json::from_slice(&body)?))
         };
         let response = tokio::time::timeout(LEADER_TIMEOUT, request).await;
-        response.unwrap_or_else(|_| Err("timed out".into())).map_err(|error| {
-            let first: &(dyn std::error::Error + 'static) = &*error;
-            let causes = std::iter::successors(Some(first), |&error| error.source()).map(ToString::to_string);
-            format!("the request to {address} failed: {}", causes.collect::<Vec<_>>().join(": "))
-        })
+        response
+            .unwrap_or_else(|_| Err("timed out".into()))
+            .map_err(|error| format!("the request to {address} failed: {}", isopod_retry::chain(&*error)))
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! The files are moved into one subdirectory, which is renamed last. Until then no member starts, and the reset can be repeated.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -68,21 +67,21 @@ pub fn reset(data_dir: &Path) -> Result<PathBuf, Error> {
         OpenError::Locked { .. } => Error::Running,
         error => Error::Store(error),
     })?;
-    let (staging, sync) = (data_dir.join(STAGING), |directory: &Path| File::open(directory)?.sync_all());
-    disk::create_directory(&staging)?;
+    let staging = data_dir.join(STAGING);
+    isopod_fs::create_private_directory(&staging)?;
     for part in PARTS.iter().filter(|part| data_dir.join(part).symlink_metadata().is_ok()) {
-        fs::rename(data_dir.join(part), staging.join(part))?;
+        isopod_fs::rename(&data_dir.join(part), &staging.join(part))?;
     }
-    sync(&staging)?;
-    sync(data_dir)?;
+    isopod_fs::sync_directory(data_dir)?;
     let aside = data_dir.join(format!("former-member-{}", Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ")));
-    fs::rename(&staging, &aside)?;
-    sync(data_dir)?;
+    isopod_fs::rename(&staging, &aside)?;
     Ok(aside)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::super::data_dir::DataDir;
     use super::*;
 
@@ -103,7 +102,7 @@ mod tests {
             let (directory, staging) = (directory.path(), directory.path().join(STAGING));
             fs::create_dir(&staging).unwrap();
             for part in &PARTS[..moved] {
-                fs::rename(directory.join(part), staging.join(part)).unwrap();
+                isopod_fs::rename(&directory.join(part), &staging.join(part)).unwrap();
             }
             assert!(format!("{:?}", DataDir::read(directory).unwrap_err()).contains("run it again"));
             let aside = reset(directory).unwrap();

@@ -188,7 +188,7 @@ impl Upgrades {
 
     async fn fetch_status(&self, record: &Record) -> Result<MemberStatus, String> {
         let status = self.membership.leader.get(&record.api_address, STATUS).await?;
-        status.ok_or_else(|| "it runs a release without cluster versions".to_owned())
+        status.ok_or_else(|| "it runs release 0.1.0, which has no cluster versions".to_owned())
     }
 
     fn status(&self) -> MemberStatus {

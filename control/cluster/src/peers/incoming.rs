@@ -29,7 +29,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::frames::Parser;
 use super::{ADDRESS_HEADER, Admission, Inbound, Peers, key_value};
-use crate::unauthenticated::{UnauthenticatedLimit, UnauthenticatedSlot, is_transient};
+use crate::unauthenticated::{UnauthenticatedLimit, UnauthenticatedSlot};
 
 /// Maximum concurrent connections. Each member has one, and may have a few that are not yet known to be dead.
 const CONNECTIONS_MAX: usize = 256;
@@ -58,13 +58,8 @@ pub(super) async fn run(listener: TcpListener, peers: Peers, inbound: Arc<dyn In
     loop {
         while connections.try_join_next().is_some() {}
         let permit = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
-        let (stream, from) = match listener.accept().await {
+        let (stream, from) = match isopod_http::try_accept(&listener).await {
             Ok(accepted) => accepted,
-            Err(error) if is_transient(&error) => {
-                tracing::warn!(%error, "failed to accept a peer connection");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            }
             Err(error) => return error,
         };
         let (acceptor, peers, inbound) = (acceptor.clone(), peers.clone(), Arc::clone(&inbound));

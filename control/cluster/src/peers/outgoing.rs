@@ -14,7 +14,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use isopod_auth::ca;
 use isopod_auth::tls::blames_clock;
 use isopod_raft_store::MemberId;
-use isopod_spec::backoff;
 use rustls_pki_types::{InvalidDnsNameError, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -83,7 +82,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: Cancella
             shared.removed_by.send_replace(Some(peer.member));
         }
         failures = failures.saturating_add(1);
-        let delay = backoff::exponential(BACKOFF_MIN, BACKOFF_MAX, failures);
+        let delay = isopod_retry::exponential(BACKOFF_MIN, BACKOFF_MAX, failures);
         // Cancel-safe: all only wait.
         tokio::select! {
             () = shutdown.cancelled() => return,

@@ -50,7 +50,7 @@ async fn a_restored_cluster_takes_over_a_copied_directory_or_starts_empty() {
         let directory = tempfile::tempdir().unwrap();
         isopod_raft_store::restore(&directory.path().join("store"), backup.path(), MemberId(2)).unwrap();
         if expected.is_some() {
-            fs::rename(&data, directory.path().join(crate::DIRECTORY)).unwrap();
+            isopod_fs::rename(&data, &directory.path().join(crate::DIRECTORY)).unwrap();
         }
         let restored = Member::start(directory, 2).await;
         restored.await_get("k", Ok(expected)).await;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use isopod_retry::TokenBucket;
 use isopod_spec::core::event::Names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
@@ -13,7 +14,7 @@ use k8s_openapi::api::core::v1::Event;
 use super::{Level, Occurrence, event};
 
 /// Burst size of an object's event budget ...
-const BURST: f64 = 25.0;
+const BURST: u32 = 25;
 /// ... and the time to refill it by one event.
 const REFILL: Duration = Duration::from_secs(300);
 /// Number of distinct messages with the same object and reason before they are combined ...
@@ -37,7 +38,7 @@ pub(super) enum Decision {
 /// Tracks recently recorded events.
 #[derive(Debug, Default)]
 pub(super) struct Correlator {
-    budgets: LruCache<(&'static str, String), Budget>,
+    budgets: LruCache<(&'static str, String), TokenBucket>,
     texts: LruCache<SimilarKey, Messages>,
     recorded: LruCache<(SimilarKey, String), Recorded>,
     names: Names,
@@ -50,12 +51,6 @@ struct SimilarKey {
     object: String,
     level: Level,
     reason: &'static str,
-}
-
-#[derive(Debug)]
-struct Budget {
-    tokens: f64,
-    at: Timestamp,
 }
 
 #[derive(Debug)]
@@ -94,8 +89,8 @@ impl Correlator {
             occurrence.message.insert_str(0, COMBINED);
         }
         let budget =
-            self.budgets.entry((component, similar.object.clone()), Budget { tokens: BURST, at: now });
-        if !budget.spend(now) {
+            self.budgets.entry((component, similar.object.clone()), TokenBucket::new(BURST * REFILL));
+        if !budget.try_charge(now.as_duration().unsigned_abs(), REFILL) {
             return None;
         }
         let name = self.names.next(occurrence.about.name.as_deref().unwrap_or_default(), now);
@@ -104,19 +99,6 @@ impl Correlator {
         recorded.count = recorded.count.saturating_add(1);
         let decision = if recorded.count == 1 { Decision::Create } else { Decision::CountUp };
         Some((decision, event(&occurrence, recorded.name.clone(), recorded.first, now, recorded.count)))
-    }
-}
-
-impl Budget {
-    fn spend(&mut self, now: Timestamp) -> bool {
-        let passed = now.duration_since(self.at).as_secs_f64().max(0.0);
-        self.tokens = (self.tokens + passed / REFILL.as_secs_f64()).min(BURST);
-        self.at = now;
-        let is_left = self.tokens >= 1.0;
-        if is_left {
-            self.tokens -= 1.0;
-        }
-        is_left
     }
 }
 

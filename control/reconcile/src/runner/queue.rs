@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use isopod_raft_store::Revision;
-use isopod_spec::backoff::exponential;
+use isopod_retry::exponential;
 use tokio::time::Instant;
 
 use super::metrics::QueueMetrics;

@@ -14,7 +14,7 @@ use super::*;
 
 /// Objects on a new store, with the namespace `default`.
 async fn objects() -> (Objects, TempDir) {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let (store, driver) = Store::open(Config::new(directory.path())).await.expect("a fresh store");
     tokio::spawn(driver.run(CancellationToken::new()));
     let mut leadership = store.leadership();

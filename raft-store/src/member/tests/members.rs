@@ -105,7 +105,7 @@ fn leadership_is_not_given_to_one_that_has_no_vote_or_does_not_answer() {
 }
 
 #[test]
-fn a_removed_member_that_heard_nothing_is_told_when_it_comes_back() {
+fn a_member_removed_while_offline_is_notified_when_it_returns() {
     let mut cluster = Cluster::new();
     let leader = cluster.leader();
     let gone = (leader + 1) % 3;

@@ -13,7 +13,7 @@ fn object<T: Resource>(whole: Value) -> Typed<T> {
 }
 
 async fn access() -> (Access, tempfile::TempDir) {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let config = isopod_raft_store::Config::new(directory.path());
     let (store, _driver) = isopod_raft_store::Store::open(config).await.expect("a fresh store");
     (Access::new(store, isopod_auth::SigningKey::generate().expect("a fresh key")), directory)

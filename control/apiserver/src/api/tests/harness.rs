@@ -115,7 +115,7 @@ impl Member {
     }
 
     async fn start_with(change: impl FnOnce(&mut isopod_raft_store::Config), times: Timeouts) -> Member {
-        let directory = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let mut config = isopod_raft_store::Config::new(directory.path());
         config.terms = isopod_storage::stored::terms;
         change(&mut config);
