@@ -230,7 +230,7 @@ fn pod_addresses(config: &Config) -> Result<(Range, Addresses), Error> {
 fn close_to_others(data_dir: &Path) -> Result<impl Fn(&str) -> PathBuf, Error> {
     for name in ["cache", "claims", "images", "logs", "volumes"] {
         let directory = data_dir.join(name);
-        let closed = isopod_node_pod::dirs::create_durably(&directory)
+        let closed = isopod_fs::create_directory(&directory, 0o777)
             .and_then(|()| fs::set_permissions(&directory, fs::Permissions::from_mode(0o700)));
         closed.map_err(|source| Error::Data { path: directory, source })?;
     }

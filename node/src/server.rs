@@ -163,26 +163,17 @@ impl Server {
         let acceptor = Acceptor { tls: self.tls, groups: self.groups, router, shutdown: shutdown.clone() };
         loop {
             // Cancel-safe: pending connections stay queued in the listener and the channel.
-            let accepted = tokio::select! {
+            let (stream, _) = tokio::select! {
                 () = shutdown.cancelled() => break,
-                accepted = self.listener.accept() => accepted,
+                accepted = isopod_http::accept(&self.listener) => accepted,
                 Some(upgrade) = self.tunnel_streams.recv() => {
                     let stream = async { upgrade.await.map(TokioIo::new).map_err(io::Error::other) };
                     connections.spawn(acceptor.clone().serve(stream));
                     continue;
                 }
             };
-            match accepted {
-                Ok((stream, _)) => {
-                    let stream = std::future::ready(stream.set_nodelay(true).map(|()| stream));
-                    connections.spawn(acceptor.clone().serve(stream));
-                }
-                Err(error) => {
-                    // Most likely out of file descriptors: wait for some to be closed.
-                    tracing::warn!(%error, "node server failed to accept connection");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                }
-            }
+            let stream = std::future::ready(stream.set_nodelay(true).map(|()| stream));
+            connections.spawn(acceptor.clone().serve(stream));
         }
         connections.close();
         let ended = async {
@@ -224,10 +215,7 @@ impl Acceptor {
 }
 
 fn tls(config: &Config, resolver: Arc<CertResolver>) -> Result<ServerConfig, TlsError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut tls = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|source| TlsError::Unusable { what: WHAT, source })?
+    let mut tls = isopod_tls::server()
         .with_client_cert_verifier(resolver.trust(&config.authority_pem)?)
         .with_cert_resolver(resolver);
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

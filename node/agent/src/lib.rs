@@ -2,6 +2,7 @@
 //!
 //! [`agent`] is the reconciliation loop, [`plan`] its decision, and [`start`] brings up containers. Once started, a
 //! container of either runtime is driven through [`isopod_node_pod::runtime::StartedContainer`].
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests have their own clients and servers"))]
 
 pub mod addresses;
 pub mod agent;

@@ -24,9 +24,9 @@ impl RunMarker {
         let path = self.0.clone();
         let set = move || {
             let directory = path.parent().expect("it is in the directory of its pod");
-            isopod_node_pod::dirs::create_durably(directory)?;
+            isopod_fs::create_directory(directory, 0o777)?;
             std::fs::write(&path, "")?;
-            std::fs::File::open(directory)?.sync_all()
+            isopod_fs::sync_directory(directory)
         };
         tokio::task::spawn_blocking(set).await.map_err(io::Error::other).flatten()
     }

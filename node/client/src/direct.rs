@@ -10,17 +10,17 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response, Uri};
 use http_body_util::{BodyExt as _, Full};
-use hyper_util::client::legacy::Client as HttpClient;
-use isopod_node_pod::errors::chain;
+use isopod_http::Pool;
+use isopod_retry::chain;
 use tower::BoxError;
 
 use crate::servers::at;
-use crate::{ApiClient, InProcessApi, ResponseBody, ServerList, TimeoutConnector, TlsError, http_client};
+use crate::{ApiClient, InProcessApi, ResponseBody, ServerList, TlsError, http_client};
 
 /// Connects to a member when it is first used.
 pub struct DirectClient {
     servers: ServerList,
-    http: HttpClient<TimeoutConnector, Full<Bytes>>,
+    http: Pool,
     in_process: Option<InProcessApi>,
     /// The host whose member gets index 0, if a member runs there.
     preferred: Option<String>,
@@ -64,9 +64,8 @@ impl DirectClient {
         let first = self.servers.subscribe().borrow().all.iter().position(is_preferred);
         let server = self.servers.nth(first.unwrap_or(self.offset).wrapping_add(member));
         *request.uri_mut() = at(&server, request.uri());
-        let response = self.http.request(request);
-        let response =
-            async { collect(response.await?.map(|body| body.map_err(BoxError::from).boxed_unsync())).await };
+        let response = self.http.send(request.map(isopod_http::boxed));
+        let response = async { collect(response.await?.map(isopod_http::boxed)).await };
         response
             .map(move |response| response.map_err(|error| format!("{server}: {}", chain(&*error))))
             .boxed()

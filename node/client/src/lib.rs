@@ -23,17 +23,17 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt as _};
 use http::{Request, Response, Uri};
 use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject;
+use hyper_util::rt::TokioIo;
+use isopod_http::{Io, Pool};
+use isopod_tls::pem;
+use rustls::RootCertStore;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use thiserror::Error;
 use tower::{BoxError, Service};
@@ -103,13 +103,11 @@ pub enum TlsError {
 
 impl Identity {
     pub(crate) fn certificates(&self, what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let certificates = CertificateDer::pem_slice_iter(self.certificate_pem.as_bytes());
-        certificates.collect::<Result<_, _>>().map_err(|source| TlsError::Certificate { what, source })
+        pem::certificates(&self.certificate_pem).map_err(|source| TlsError::Certificate { what, source })
     }
 
     pub(crate) fn key(&self, what: &'static str) -> Result<PrivateKeyDer<'static>, TlsError> {
-        PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes())
-            .map_err(|source| TlsError::Key { what, source })
+        pem::private_key(&self.key_pem).map_err(|source| TlsError::Key { what, source })
     }
 }
 
@@ -123,8 +121,9 @@ impl std::fmt::Debug for Identity {
 pub fn roots(authority_pem: &str) -> Result<RootCertStore, TlsError> {
     const WHAT: &str = "the cluster's CA certificate";
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authority_pem.as_bytes()) {
-        let certificate = certificate.map_err(|source| TlsError::Certificate { what: WHAT, source })?;
+    for certificate in
+        pem::certificates(authority_pem).map_err(|source| TlsError::Certificate { what: WHAT, source })?
+    {
         roots.add(certificate).map_err(|source| TlsError::Unusable { what: WHAT, source })?;
     }
     Ok(roots)
@@ -175,22 +174,19 @@ pub fn api_client(
 }
 
 /// An HTTP/2 client with a connection pool of its own.
-fn http_client<B>(
-    authority_pem: &str,
-    shown: Arc<CertResolver>,
-) -> Result<HttpClient<TimeoutConnector, B>, TlsError>
-where
-    B: http_body::Body<Data = Bytes> + Send,
-{
-    Ok(HttpClient::builder(TokioExecutor::new())
-        .timer(TokioTimer::new())
+fn http_client(authority_pem: &str, shown: Arc<CertResolver>) -> Result<Pool, TlsError> {
+    let mut settings = Pool::builder();
+    settings
         .http2_only(true)
         .http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .http2_keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .http2_keep_alive_while_idle(true)
-        .build(TimeoutConnector::new(authority_pem, shown, b"h2")?))
+        .http2_keep_alive_while_idle(true);
+    let connector = TimeoutConnector::new(authority_pem, shown, b"h2")?;
+    Ok(Pool::new(&settings, move |server| {
+        connector.clone().call(server).map_ok(|stream| Box::new(TokioIo::new(stream)) as Box<dyn Io>).boxed()
+    }))
 }
 
 /// Connects, or fails after [`CONNECT_TIMEOUT`].
@@ -204,12 +200,7 @@ impl TimeoutConnector {
         shown: Arc<CertResolver>,
         protocol: &[u8],
     ) -> Result<TimeoutConnector, TlsError> {
-        let mut tls = ClientConfig::builder_with_provider(resolver::provider())
-            .with_safe_default_protocol_versions()
-            .map_err(|source| TlsError::Unusable { what: CLIENT_CERTIFICATE, source })?
-            .dangerous()
-            .with_custom_certificate_verifier(shown.trust(authority_pem)?)
-            .with_client_cert_resolver(shown);
+        let mut tls = isopod_tls::client(shown.trust(authority_pem)?).with_client_cert_resolver(shown);
         tls.alpn_protocols = vec![protocol.to_vec()];
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, header};
-use isopod_node_pod::errors::chain;
+use isopod_retry::chain;
 use isopod_spec::node::server_name;
 use jiff::Timestamp;
 use prometheus_client::metrics::gauge::Gauge;

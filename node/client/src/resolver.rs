@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use isopod_tls::provider;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
@@ -54,10 +54,6 @@ impl CertResolver {
 fn certified(identity: &Identity, what: &'static str) -> Result<CertifiedKey, TlsError> {
     let key = CertifiedKey::from_der(identity.certificates(what)?, identity.key(what)?, &provider());
     key.map_err(|source| TlsError::Unusable { what, source })
-}
-
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 impl ResolvesClientCert for CertResolver {

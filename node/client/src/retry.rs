@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use isopod_spec::backoff;
 use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_millis(50);
@@ -30,7 +29,7 @@ impl Retry {
     /// Sleeps until the next attempt, with jitter so that nodes do not retry in lockstep.
     pub async fn wait(&mut self) {
         self.failures = self.failures.saturating_add(1);
-        let delay = backoff::exponential(DELAY_MIN, DELAY_MAX, self.failures);
+        let delay = isopod_retry::exponential(DELAY_MIN, DELAY_MAX, self.failures);
         tokio::time::sleep(delay.mul_f64(rand::random_range(0.5..1.0))).await;
     }
 }

@@ -7,8 +7,8 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use http::{Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
-use hyper_util::client::legacy::Client as HttpClient;
-use isopod_node_pod::errors::chain;
+use isopod_http::Pool;
+use isopod_retry::chain;
 use kube::client::Body;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::{BoxError, Service};
 
 use crate::deadline::{Deadline, is_registry};
-use crate::{InProcessApi, ResponseBody, TimeoutConnector, clock_remedy};
+use crate::{InProcessApi, ResponseBody, clock_remedy};
 
 /// Failures count as an outage after this long: members that start together with the node need a moment.
 const OUTAGE_AFTER: Duration = Duration::from_secs(5);
@@ -104,7 +104,7 @@ impl ServerList {
 #[derive(Clone)]
 pub(crate) struct Servers {
     pub(crate) list: ServerList,
-    pub(crate) http: HttpClient<TimeoutConnector, Body>,
+    pub(crate) http: Pool,
     pub(crate) beside: Option<InProcessApi>,
 }
 
@@ -136,8 +136,8 @@ impl Service<Request<Body>> for Servers {
         let (list, is_registry) = (self.list.clone(), is_registry(request.uri()));
         let response = self
             .http
-            .request(request)
-            .map_ok(|response| response.map(|body| body.map_err(BoxError::from).boxed_unsync()));
+            .send(request.map(isopod_http::boxed))
+            .map_ok(|response| response.map(isopod_http::boxed));
         let response = deadline.apply(response.err_into().boxed()).boxed().map(move |response| {
             match &response {
                 // The registry serves blobs without a quorum, so only a 503 from it indicates the member's health.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{DistinguishedName, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::{TlsError, roots};
@@ -21,8 +21,7 @@ pub(crate) struct Verifiers {
 
 impl Verifiers {
     pub(crate) fn new(authority_pem: &str) -> Result<Arc<Verifiers>, TlsError> {
-        let (roots, provider) =
-            (Arc::new(roots(authority_pem)?), Arc::new(rustls::crypto::ring::default_provider()));
+        let (roots, provider) = (Arc::new(roots(authority_pem)?), isopod_tls::provider());
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
         Ok(Arc::new(Verifiers {
@@ -47,33 +46,6 @@ impl Trust {
     }
 }
 
-/// The methods that both verifier traits have.
-macro_rules! delegate_signatures {
-    ($verifier:ident) => {
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            self.current()?.$verifier.verify_tls12_signature(message, certificate, signature)
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            self.current()?.$verifier.verify_tls13_signature(message, certificate, signature)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
-        }
-    };
-}
-
 impl ServerCertVerifier for Trust {
     fn verify_server_cert(
         &self,
@@ -86,7 +58,7 @@ impl ServerCertVerifier for Trust {
         self.current()?.servers.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
     }
 
-    delegate_signatures!(servers);
+    isopod_tls::verify_signatures!();
 }
 
 impl ClientCertVerifier for Trust {
@@ -104,5 +76,5 @@ impl ClientCertVerifier for Trust {
         self.current()?.clients.verify_client_cert(end_entity, intermediates, now)
     }
 
-    delegate_signatures!(clients);
+    isopod_tls::verify_signatures!();
 }

@@ -3,6 +3,7 @@
 //! A pod's containers share the network namespace of its sandbox, a pause container. Every container is labelled with
 //! its pod, name and attempt and with this node's data directory, so that a restarted agent finds its own containers
 //! and no others.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests have their own clients and servers"))]
 
 mod attach;
 mod cgroup;
@@ -162,12 +163,7 @@ impl From<ApiError> for DockerError {
 fn error_message(error: &ApiError) -> String {
     match error {
         ApiError::DockerResponseServerError { message, .. } => message.clone(),
-        other => {
-            let causes = std::iter::successors(std::error::Error::source(other), |cause| cause.source());
-            causes.fold(format!("request to the Docker daemon failed: {other}"), |line, cause| {
-                format!("{line}: {cause}")
-            })
-        }
+        other => format!("request to the Docker daemon failed: {}", isopod_retry::chain(other)),
     }
 }
 

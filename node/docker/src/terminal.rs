@@ -3,6 +3,7 @@
 //! The daemon does not frame TTY output. bollard guesses at every read whether there are frames, and may take a
 //! program's bytes for a length. It also buffers a whole log line, however long.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,14 +14,12 @@ use futures::stream::{self, BoxStream, Fuse};
 use futures::{StreamExt as _, TryFutureExt as _};
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyDataStream, BodyExt as _, Full};
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
+use http_body_util::{BodyDataStream, BodyExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use isopod_http::Body;
 use tokio::net::UnixStream;
 use tokio_util::io::ReaderStream;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::CALL_SECONDS;
 
@@ -35,10 +34,9 @@ const STAMP_BYTES: usize = 64;
 
 /// The daemon's response to a log request.
 struct Log {
-    body: Fuse<BodyDataStream<Incoming>>,
+    body: Fuse<BodyDataStream<Body>>,
     /// Always starts at a record boundary.
     unread: BytesMut,
-    _connection: AbortOnDropHandle<hyper::Result<()>>,
 }
 
 /// Posts `body`, which is JSON or empty, to the daemon's `path`, and upgrades the connection to the terminal's stream.
@@ -52,7 +50,7 @@ pub(crate) async fn connect(
         .header(CONTENT_TYPE, "application/json")
         .header(CONNECTION, "Upgrade")
         .header(UPGRADE, "tcp")
-        .body(Full::new(Bytes::from_static(body.as_bytes())))?;
+        .body(isopod_http::full(body))?;
     let upgraded = in_time(upgrade(socket, request)).await?;
     let (output, input) = tokio::io::split(TokioIo::new(upgraded));
     let output = ReaderStream::with_capacity(output, PIECE_BYTES)
@@ -60,26 +58,18 @@ pub(crate) async fn connect(
     Ok(AttachContainerResults { output: Box::pin(output), input: Box::pin(input) })
 }
 
-async fn upgrade(socket: &Path, request: Request<Full<Bytes>>) -> Result<Upgraded, ApiError> {
-    let stream = UnixStream::connect(socket).await?;
-    let (mut sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await?;
-    let outcome = async move { upgraded(sender.send_request(request).await?).await };
-    // The connection future ends on upgrade or when the sender is dropped. Its errors are reported through the
-    // response.
-    tokio::join!(outcome, connection.with_upgrades()).0
-}
-
-async fn upgraded(response: Response<Incoming>) -> Result<Upgraded, ApiError> {
-    Ok(hyper::upgrade::on(expected(StatusCode::SWITCHING_PROTOCOLS, response).await?).await?)
+async fn upgrade(socket: &Path, request: Request<Body>) -> Result<Upgraded, ApiError> {
+    Ok(hyper::upgrade::on(send(socket, request, StatusCode::SWITCHING_PROTOCOLS).await?).await?)
 }
 
 /// Returns the response if it has this status, or else the daemon's error.
-async fn expected(wanted: StatusCode, response: Response<Incoming>) -> Result<Response<Incoming>, ApiError> {
+async fn send(socket: &Path, request: Request<Body>, wanted: StatusCode) -> Result<Response<Body>, ApiError> {
+    let response = isopod_http::exchange(Box::new(UnixStream::connect(socket).await?), request).await?;
     let status = response.status();
     if status == wanted {
         return Ok(response);
     }
-    let body = response.into_body().collect().await?.to_bytes();
+    let body = isopod_http::read(response.into_body(), RECORD_BYTES).await.map_err(io::Error::other)?;
     let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
     let message = json["message"].as_str().map_or_else(|| String::from_utf8_lossy(&body), Into::into);
     Err(ApiError::DockerResponseServerError { status_code: status.as_u16(), message: message.into_owned() })
@@ -100,13 +90,9 @@ pub(crate) fn log(socket: PathBuf, id: &str, since: i32) -> BoxStream<'static, R
 
 impl Log {
     async fn open(socket: PathBuf, path: String) -> Result<Self, ApiError> {
-        let request = Request::get(path).header(HOST, "docker").body(Full::new(Bytes::new()))?;
-        let stream = UnixStream::connect(socket).await?;
-        let (mut sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await?;
-        let connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let response = expected(StatusCode::OK, sender.send_request(request).await?).await?;
-        let body = response.into_body().into_data_stream().fuse();
-        Ok(Self { body, unread: BytesMut::new(), _connection: connection })
+        let request = Request::get(path).header(HOST, "docker").body(Body::default())?;
+        let body = send(&socket, request, StatusCode::OK).await?.into_body().into_data_stream().fuse();
+        Ok(Self { body, unread: BytesMut::new() })
     }
 
     async fn read(mut self) -> Result<Option<(LogOutput, Self)>, ApiError> {
@@ -114,7 +100,7 @@ impl Log {
             if let Some(record) = take_record(&mut self.unread) {
                 break record;
             }
-            match self.body.next().await.transpose()? {
+            match self.body.next().await.transpose().map_err(io::Error::other)? {
                 Some(more) => self.unread.extend_from_slice(&more),
                 None if self.unread.is_empty() => return Ok(None),
                 // The last record needs no newline. If the daemon disconnected, it is sent again.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::stream::{self, StreamExt as _};
 use isopod_node_client::cache::Cache;
 use isopod_node_client::retry::Retry;
-use isopod_node_pod::errors::chain;
+use isopod_retry::chain;
 use isopod_routes::{Id, certificate};
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client};

@@ -1,7 +1,6 @@
 //! Accepts public connections and terminates TLS.
 
 use std::collections::HashMap;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,6 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use isopod_node_client::retry::Retry;
 use isopod_node_net::limits::{Limits, Share, client_key, configure};
 use isopod_node_net::listener::{Sharing, bind};
-use rustls::ServerConfig;
 use rustls::crypto::ring;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -28,8 +26,6 @@ const STARTUP_WAIT: Duration = Duration::from_secs(10);
 /// How often the interfaces are checked for new addresses.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after an error such as running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Acceptor {
     pub(crate) shared: Arc<Shared>,
@@ -78,14 +74,8 @@ impl Acceptor {
     async fn accept(&self, listener: TcpListener, tls: Option<&TlsAcceptor>) {
         loop {
             isopod_node_net::handover::resumed().await;
-            match listener.accept().await {
-                Ok((stream, peer)) => self.spawn(stream, peer, tls.cloned()),
-                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-                Err(error) => {
-                    tracing::warn!(%error, "failed to accept a public connection; retrying");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            }
+            let (stream, peer) = isopod_http::accept(&listener).await;
+            self.spawn(stream, peer, tls.cloned());
         }
     }
 
@@ -128,11 +118,7 @@ impl Acceptor {
 }
 
 fn tls_acceptor(shared: Arc<Shared>) -> TlsAcceptor {
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default protocol versions")
-        .with_no_client_auth()
-        .with_cert_resolver(shared);
+    let mut config = isopod_tls::server().with_no_client_auth().with_cert_resolver(shared);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
     if let Ok(ticketer) = ring::Ticketer::new() {
         config.ticketer = ticketer;

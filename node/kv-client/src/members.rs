@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode, header};
 use isopod_capabilities::key_value::Error;
+use isopod_retry::Backoff;
 use isopod_spec::key_value::{
     Read, ReadRequest, ReadResponse, ReadResult, RequestId, VERSION_HEADER, Write, WriteRequest,
     WriteResponse, WriteResult,
@@ -44,7 +45,7 @@ pub(crate) struct Members {
 /// The attempts of one request.
 struct Attempts {
     deadline: Instant,
-    backoff: Duration,
+    backoff: Backoff,
     /// One of them may have been applied.
     is_uncertain: bool,
 }
@@ -60,15 +61,19 @@ enum Failure {
 
 impl Attempts {
     fn new() -> Attempts {
-        Attempts { deadline: Instant::now() + RETRY_FOR, backoff: MIN_BACKOFF, is_uncertain: false }
+        Attempts {
+            deadline: Instant::now() + RETRY_FOR,
+            backoff: Backoff::new(MIN_BACKOFF, MAX_BACKOFF),
+            is_uncertain: false,
+        }
     }
 
     async fn wait(&mut self, cause: String) -> Result<(), Error> {
         if Instant::now() >= self.deadline {
             return Err(Error::Unavailable(cause));
         }
-        tokio::time::sleep(self.backoff.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
-        self.backoff = (self.backoff * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(self.backoff.next_delay().mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
+
         Ok(())
     }
 }
@@ -178,7 +183,8 @@ impl Members {
         let message = status.message.unwrap_or_else(|| code.to_string());
         Err(match code.as_u16() {
             403 | 404 if !has_api => {
-                let cause = "the members run a release without the key-value store: upgrade them".to_owned();
+                let cause =
+                    "the members run release 0.1.0, which has no key-value store: upgrade them".to_owned();
                 Failure::Retry { cause, is_uncertain: false }
             }
             401 | 403 | 404 => Failure::Final(Error::Denied(message)),

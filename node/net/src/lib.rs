@@ -2,6 +2,7 @@
 //!
 //! [`local`] holds the table of this node's pod addresses, and the traits through which the proxy calls pods and pods
 //! send requests. [`netns`] opens sockets inside the network namespaces of Docker pods.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests have their own clients and servers"))]
 
 pub mod body;
 pub mod handover;

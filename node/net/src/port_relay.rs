@@ -17,8 +17,6 @@ use crate::{tcp_relay, udp_relay};
 
 /// Maximum concurrent connections per port; more wait in the accept queue.
 const CONNECTIONS: usize = 512;
-/// The pause after an accept error, such as running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The retry interval for a port that is in use.
 const RETRY: Duration = Duration::from_millis(250);
 /// Retries are limited: a load balancer soon yields the port to a pod, and a program that owns the port should find it
@@ -166,15 +164,11 @@ async fn accept(
             connections.join_next().await;
             continue;
         }
-        match listener.accept().await {
-            Ok((stream, peer)) if !admit(peer.ip()) => Stream::from(stream).reset(),
-            Ok((stream, peer)) => {
-                connections.spawn(carry(stream, peer.ip(), to, pod_network.clone(), traffic.clone()));
-            }
-            Err(error) => {
-                tracing::debug!(%to, %error, "failed to accept connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
+        let (stream, peer) = isopod_http::accept(&listener).await;
+        if admit(peer.ip()) {
+            connections.spawn(carry(stream, peer.ip(), to, pod_network.clone(), traffic.clone()));
+        } else {
+            Stream::from(stream).reset();
         }
     }
 }
@@ -254,7 +248,7 @@ mod tests {
         assert_eq!(reported, Some(io::ErrorKind::AddrInUse));
         drop(other);
         let opened = async {
-            let mut tries = tokio::time::interval(ACCEPT_PAUSE);
+            let mut tries = tokio::time::interval(Duration::from_millis(50));
             while TcpStream::connect(at).await.is_err() {
                 tries.tick().await;
             }

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use isopod_spec::backoff;
 use jiff::Timestamp;
 
 const FIRST: Duration = Duration::from_secs(10);
@@ -27,7 +26,7 @@ impl Backoff {
     /// The delay for a failure at `failed_at`, and when it ends. `None` if there is no delay.
     pub fn wait(&self, failed_at: Timestamp) -> Option<(Duration, Timestamp)> {
         let step = self.last.as_ref().filter(|step| !step.is_forgotten(failed_at))?;
-        let delay = backoff::exponential(FIRST, LONGEST, step.failures);
+        let delay = isopod_retry::exponential(FIRST, LONGEST, step.failures);
         Some((delay, failed_at.saturating_add(delay).unwrap_or(Timestamp::MAX)))
     }
 

@@ -35,16 +35,6 @@ pub fn names(directory: &Path) -> io::Result<Vec<String>> {
     }
 }
 
-/// Creates a directory and its missing parents, and syncs their names, so that a power loss cannot remove them together
-/// with the synced files inside. Blocks on the disk.
-#[doc(hidden)]
-pub fn create_durably(path: &Path) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let missing = path.ancestors().take_while(|path| !path.exists()).count();
-    fs::create_dir_all(&path)?;
-    path.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())
-}
-
 /// Syncs the files and directories of a tree that no container can change yet. Blocks on the disk.
 #[doc(hidden)]
 pub fn sync_tree(root: &Path) -> io::Result<()> {

@@ -108,7 +108,7 @@ fn candidates(
     zone: Option<&str>,
     ports: fn(&SliceFacts) -> &[SlicePort],
 ) -> (AppProtocol, Candidates) {
-    let mut protocol = AppProtocol::Unsaid;
+    let mut protocol = AppProtocol::Unspecified;
     let mut all = Candidates::new();
     for slice in slices {
         let Some(target) = ports(slice).iter().find(|target| target.name == port.name) else { continue };

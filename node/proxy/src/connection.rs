@@ -75,7 +75,7 @@ pub(crate) async fn serve(
                     return splice::until_stopped(tcp_relay::pass(stream, server), stop).await;
                 }
                 Backend::Handler => {}
-                Backend::NotWoken(line) if protocol == AppProtocol::Unsaid => wake_error = Some(line),
+                Backend::NotWoken(line) if protocol == AppProtocol::Unspecified => wake_error = Some(line),
                 Backend::Denied(_) => return stream.reset(),
                 Backend::NotWoken(_) | Backend::None => return,
             }
@@ -103,9 +103,9 @@ pub(crate) fn passes_bytes(route: &Route) -> bool {
         AppProtocol::Http | AppProtocol::Http2 => false,
         AppProtocol::Opaque | AppProtocol::Tls => true,
         // The pod that starts up determines the protocol. If none will, HTTP can at least report the error.
-        AppProtocol::Unsaid if endpoints.is_empty() => route.port.wake_timeout.is_some(),
+        AppProtocol::Unspecified if endpoints.is_empty() => route.port.wake_timeout.is_some(),
         // HTTP if any pod is served in process, or soon may be.
-        AppProtocol::Unsaid => endpoints.iter().all(|endpoint| {
+        AppProtocol::Unspecified => endpoints.iter().all(|endpoint| {
             endpoint.is_connected_to() && !endpoint.has_local_handler() && !endpoint.is_remote_handler()
         }),
     }

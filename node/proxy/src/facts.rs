@@ -91,7 +91,7 @@ pub(crate) struct PortFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AppProtocol {
     /// Not set: HTTP if a pod is served in process, else raw bytes.
-    Unsaid,
+    Unspecified,
     /// HTTP, balanced per request.
     Http,
     /// HTTP/2 without TLS, balanced per request.
@@ -302,7 +302,7 @@ impl EndpointFacts {
 impl AppProtocol {
     fn of(name: Option<&str>) -> AppProtocol {
         match name {
-            None | Some("") => AppProtocol::Unsaid,
+            None | Some("") => AppProtocol::Unspecified,
             Some("http" | "HTTP") => AppProtocol::Http,
             Some("kubernetes.io/h2c" | "h2c" | "http2" | "grpc") => AppProtocol::Http2,
             Some(name) if expects_tls(name) => AppProtocol::Tls,
@@ -312,7 +312,7 @@ impl AppProtocol {
 
     /// This protocol, or `other` if this one is not set.
     pub(crate) fn or(self, other: AppProtocol) -> AppProtocol {
-        if self == AppProtocol::Unsaid { other } else { self }
+        if self == AppProtocol::Unspecified { other } else { self }
     }
 }
 

@@ -3,7 +3,6 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use isopod_node_net::listener::{Sharing, bind};
 use isopod_node_net::netns::{LOCALHOST, NetNs, Steering};
@@ -17,8 +16,6 @@ use crate::data_path::DataPath;
 
 /// Maximum concurrent connections; more wait in the accept queue.
 const CONNECTIONS: usize = 2048;
-/// The pause after an accept error.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Steers the host's connections to pods. After it is dropped, only the ports that containers declare are reachable.
 pub(crate) struct HostAccess {
@@ -55,11 +52,7 @@ impl HostAccess {
 
 async fn accept(path: Arc<DataPath>, listener: Arc<TcpListener>, stop: CancellationToken) {
     let room = Arc::new(Semaphore::new(CONNECTIONS));
-    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-        let Ok((near, peer)) = accepted else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
+    while let Some((near, peer)) = stop.run_until_cancelled(isopod_http::accept(&listener)).await {
         let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
         let on = Arc::clone(&path);
         path.tasks.spawn(async move {

@@ -7,6 +7,7 @@
 //!
 //! Invariants: requests share no lock but that of an endpoint's pool; only single addresses are bound; a request is
 //! retried only if none of it was delivered; all of the proxy's tasks end before [`Proxy::run`] returns.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests have their own clients and servers"))]
 
 pub mod activity;
 mod balance;

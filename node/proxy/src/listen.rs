@@ -32,9 +32,6 @@ pub(crate) const RETRY: Duration =
 /// A persistent failure is reported again this often, because events expire after an hour.
 const REPORT_AGAIN: Duration = Duration::from_secs(50 * 60);
 
-/// The pause after an accept error, such as running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
 /// Listeners opened between yields to other tasks, which takes a few hundred microseconds.
 const OPENED_AT_ONCE: usize = 64;
 
@@ -347,15 +344,7 @@ impl Accept {
             if !matches!(self.target, Target::Pod(_)) {
                 isopod_node_net::handover::resumed().await;
             }
-            let (stream, peer) = match self.listener.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) if is_connection_error(&error) => continue,
-                Err(error) => {
-                    tracing::warn!(%error, "failed to accept connection; retrying");
-                    Box::pin(tokio::time::sleep(ACCEPT_PAUSE)).await;
-                    continue;
-                }
-            };
+            let (stream, peer) = isopod_http::accept(&self.listener).await;
             let owner = Owner::of(&self.target, &self.path);
             let Some(permit) = self.connections.admit(owner, peer.ip().to_canonical()) else {
                 self.path.metrics.refused.inc();
@@ -376,10 +365,4 @@ impl Accept {
             });
         }
     }
-}
-
-/// Errors that affect only the connection being accepted.
-fn is_connection_error(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
-    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }

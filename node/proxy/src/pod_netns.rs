@@ -38,8 +38,6 @@ use crate::outbound::udp::to_service;
 
 /// The interval for retrying failed listeners, and for checking for containers of the same pod.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after an accept error.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum concurrent connections per pod; more wait in the accept queue.
 const CONNECTIONS: usize = 1024;
 /// The DNS port.
@@ -398,15 +396,7 @@ impl PodListeners {
         let guard = stop.clone().drop_guard();
         let tasks = path.tasks.clone();
         let accept = async move {
-            while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-                let (stream, peer) = match accepted {
-                    Ok(accepted) => accepted,
-                    Err(error) => {
-                        tracing::debug!(%error, "failed to accept connection in the pod's network namespace");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
-                        continue;
-                    }
-                };
+            while let Some((stream, peer)) = stop.run_until_cancelled(isopod_http::accept(&listener)).await {
                 let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
                 let peer = SocketAddr::new(pod.addr, peer.port());
                 let stream = Stream::new(stream, Some(Arc::clone(&pod.traffic)));

@@ -16,7 +16,7 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use isopod_node_client::retry::Retry;
 use isopod_node_client::{ApiClient, ServerList, TimeoutConnector, TlsError};
-use isopod_node_pod::errors::chain;
+use isopod_retry::chain;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -102,14 +102,12 @@ impl Tunnels {
             .header(header::HOST, member.authority().map_or("", |authority| authority.as_str()))
             .header(header::CONNECTION, "upgrade")
             .header(header::UPGRADE, PROTOCOL)
-            .body(Empty::<Bytes>::new())?;
+            .body(isopod_http::Body::default())?;
         let stream = self.connector.clone().oneshot(member.clone()).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        let _driver = AbortOnDropHandle::new(tokio::spawn(connection.with_upgrades()));
-        let response = sender.send_request(request).await?;
+        let response = isopod_http::exchange(Box::new(hyper_util::rt::TokioIo::new(stream)), request).await?;
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => Ok(hyper::upgrade::on(response).await?),
-            StatusCode::OK => Err("it runs a release without tunnels: upgrade it".into()),
+            StatusCode::OK => Err("it runs release 0.1.0, which has no tunnels: upgrade it".into()),
             status => Err(format!("it responded with {status}").into()),
         }
     }

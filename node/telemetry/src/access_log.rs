@@ -1,19 +1,17 @@
 //! Writes the lines of the access log on a thread of its own, and rotates the file.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::fd::AsFd as _;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::io::{self, Write};
+use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
+use isopod_fs::RotatingFile;
 use prometheus_client::metrics::counter::Counter;
 
 /// Capacity of the line queue.
 const QUEUE: usize = 8192;
 /// A file of this size is renamed to `NAME.1`, which replaces the previous one.
-const ROTATE_BYTES: u64 = if cfg!(test) { 10 } else { 100 << 20 };
+const ROTATE_BYTES: u64 = 100 << 20;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Message {
@@ -31,12 +29,11 @@ pub(crate) struct AccessLog {
 
 impl AccessLog {
     pub(crate) fn open(path: &Path, dropped: Counter) -> io::Result<AccessLog> {
-        let output = if path == Path::new("-") {
-            Output { file: io::stdout().as_fd().try_clone_to_owned()?.into(), rotated: None }
+        let output = Output(if path == Path::new("-") {
+            Box::new(io::stdout())
         } else {
-            let file = append(path)?;
-            Output { file, rotated: fs::symlink_metadata(path)?.is_file().then(|| path.to_owned()) }
-        };
+            Box::new(RotatingFile::open(path, 0o640, ROTATE_BYTES)?)
+        });
         let (queue, lines) = sync_channel(QUEUE);
         let lost = dropped.clone();
         std::thread::Builder::new().name("isopod-access".into()).spawn(move || output.run(&lines, &lost))?;
@@ -57,15 +54,7 @@ impl AccessLog {
     }
 }
 
-fn append(path: &Path) -> io::Result<File> {
-    File::options().create(true).append(true).mode(0o640).open(path)
-}
-
-struct Output {
-    file: File,
-    /// The path, if it names a regular file.
-    rotated: Option<PathBuf>,
-}
+struct Output(Box<dyn Write + Send>);
 
 impl Output {
     fn run(mut self, messages: &Receiver<Message>, dropped: &Counter) {
@@ -82,7 +71,7 @@ impl Output {
                     Message::Flush(sender) => flushes.push(sender),
                 }
             }
-            let written = if lines == 0 { Ok(()) } else { self.write(&batch) };
+            let written = if lines == 0 { Ok(()) } else { self.0.write_all(&batch) };
             if let Err(error) = &written {
                 dropped.inc_by(lines);
                 if !is_failing {
@@ -92,35 +81,5 @@ impl Output {
             is_failing = written.is_err();
             drop(flushes);
         }
-    }
-
-    fn write(&mut self, lines: &[u8]) -> io::Result<()> {
-        if let Some(path) = &self.rotated
-            && self.file.metadata()?.len() >= ROTATE_BYTES
-        {
-            // Another program may have moved the file already.
-            if path.exists() {
-                fs::rename(path, path.with_added_extension("1"))?;
-            }
-            self.file = append(path)?;
-        }
-        self.file.write_all(lines)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_full_file_replaces_the_previous_one() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("access.log");
-        let mut output = Output { file: append(&path).unwrap(), rotated: Some(path.clone()) };
-        for line in ["first line\n", "second line\n", "third\n", "4\n"] {
-            output.write(line.as_bytes()).unwrap();
-        }
-        assert_eq!(fs::read_to_string(&path).unwrap(), "third\n4\n");
-        assert_eq!(fs::read_to_string(directory.path().join("access.log.1")).unwrap(), "second line\n");
     }
 }

@@ -36,10 +36,10 @@ impl Spans {
         let url = traces_url(endpoint).ok_or_else(|| {
             format!("{endpoint:?} is not an http or https URL such as http://collector.example:4318")
         })?;
-        // This fails only if a provider is installed already.
-        rustls::crypto::ring::default_provider().install_default().ok();
-        let http =
-            reqwest::Client::builder().timeout(EXPORT_TIMEOUT).build().map_err(|error| error.to_string())?;
+        let http = isopod_http::external(isopod_tls::Trust::system().config())
+            .timeout(EXPORT_TIMEOUT)
+            .build()
+            .map_err(|error| error.to_string())?;
         let client =
             Collector { http, runtime: Handle::current(), failures, is_failing: AtomicBool::new(false) };
         let exporter =

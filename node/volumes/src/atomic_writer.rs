@@ -55,7 +55,7 @@ fn write(directory: &Path, name: &str, files: &Files, group: Option<u32>) -> io:
     let fresh = directory.join("..data_tmp");
     remove_if_there(&fresh)?;
     symlink(name, &fresh)?;
-    fs::rename(&fresh, directory.join(DATA))
+    isopod_fs::rename_unsynced(&fresh, &directory.join(DATA))
 }
 
 /// Creates `directory` and the path `relative` in it where missing, accessible to every user in a container.

@@ -143,7 +143,7 @@ fn make_open(directory: &Path) -> io::Result<()> {
     if directory.exists() {
         return Ok(());
     }
-    isopod_node_pod::dirs::create_durably(directory)?;
+    isopod_fs::create_directory(directory, 0o777)?;
     std::fs::set_permissions(directory, std::fs::Permissions::from_mode(empty_dir::OPEN))
 }
 
@@ -185,7 +185,6 @@ mod tests {
     use super::*;
 
     fn claims(root: &Path) -> Claims {
-        rustls::crypto::ring::default_provider().install_default().ok();
         // These tests never call the API.
         let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         Claims::new(kube::Client::try_from(config).unwrap(), "n1", root)

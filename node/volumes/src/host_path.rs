@@ -5,7 +5,6 @@ use std::io;
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 
-use isopod_node_pod::dirs::create_durably;
 use k8s_openapi::api::core::v1::HostPathVolumeSource;
 
 use crate::MountSupport;
@@ -21,9 +20,9 @@ pub(crate) fn ready(source: &HostPathVolumeSource, takes: MountSupport) -> Resul
         ));
     }
     let made = match kind {
-        "DirectoryOrCreate" => create_durably(&path),
+        "DirectoryOrCreate" => isopod_fs::create_directory(&path, 0o777),
         // Kubernetes checks nothing for the empty type, and its runtimes create a directory.
-        "" if !path.exists() => create_durably(&path),
+        "" if !path.exists() => isopod_fs::create_directory(&path, 0o777),
         "FileOrCreate" => match fs::File::options().write(true).create_new(true).open(&path) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => Ok(()),

@@ -256,7 +256,6 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_pod_that_has_had_an_object_gets_the_last_one_while_the_api_is_away() {
-        rustls::crypto::ring::default_provider().install_default().ok();
         let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         let mut sources = Sources::new(kube::Client::try_from(config).unwrap());
         for (uid, code, version, want) in [

@@ -148,7 +148,7 @@ mod tests {
         fs::write(outside.path().join("secret"), "").unwrap();
         let held = directory(volume, "a", Missing::Create).unwrap();
         fs::write(volume.join("a/inside"), "").unwrap();
-        fs::rename(volume.join("a"), volume.join("b")).unwrap();
+        isopod_fs::rename(&volume.join("a"), &volume.join("b")).unwrap();
         symlink(outside.path(), volume.join("a")).unwrap();
         assert_eq!(names(&held), ["inside"]);
     }

@@ -89,7 +89,6 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        rustls::crypto::ring::default_provider().install_default().ok();
         // These tests never call the API.
         let client =
             kube::Client::try_from(kube::Config::new("http://127.0.0.1:1".parse().unwrap())).unwrap();

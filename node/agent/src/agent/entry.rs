@@ -7,7 +7,6 @@ use std::time::Duration;
 use isopod_node_pod::backoff::Backoff;
 use isopod_node_pod::runtime::Resizer;
 use isopod_node_pod::state::{Phase, PodState, Role, Slot, each_container, spec};
-use isopod_spec::backoff;
 use isopod_spec::core::pod::host_ports::{self, HostPort};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -243,7 +242,7 @@ impl Entry {
     /// Records a failed write and sets the retry time.
     pub(super) fn write_failed(&mut self, now: Timestamp) {
         let Writing::UnderWay { failures } = self.writing else { return };
-        let wait = backoff::exponential(FIRST_RETRY, LAST_RETRY, failures + 1);
+        let wait = isopod_retry::exponential(FIRST_RETRY, LAST_RETRY, failures + 1);
         let not_before = now.saturating_add(wait).ok();
         self.writing = Writing::Idle { failures: failures + 1, not_before };
     }

@@ -72,7 +72,6 @@ mod tests {
 
     /// Volumes with an API client that is never used.
     fn volumes_in(directory: &Path) -> Volumes {
-        rustls::crypto::ring::default_provider().install_default().ok();
         let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         let client = kube::Client::try_from(config).unwrap();
         let images =

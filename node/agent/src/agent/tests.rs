@@ -137,7 +137,6 @@ async fn run(
     asked: AgentInbox,
     (mode, stop): (ShutdownMode, CancellationToken),
 ) {
-    rustls::crypto::ring::default_provider().install_default().ok();
     let client = kube::Client::try_from(kube::Config::new(format!("http://{api}").parse().unwrap())).unwrap();
     let images = Images::open(isopod_images::Config::new(directory.join("images")), client.clone()).unwrap();
     let mut config = isopod_wasm::Config::new(directory.join("code"));

@@ -11,7 +11,6 @@ use isopod_node_net::body::{Body, empty_body};
 use isopod_node_net::insecure_tls;
 use isopod_node_net::local::{CallError, Caller, HttpHandler, LocalPods};
 use isopod_node_pod::exec::Exec;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use super::declared::{Check, HttpCheck, Probe};
@@ -197,23 +196,19 @@ async fn in_process(
 async fn over_tcp(check: &HttpCheck, target: &Target) -> Result<StatusCode, Failure> {
     let stream = connect(check.host.as_deref(), check.port, target).await?;
     if !check.tls {
-        return over(stream, check, target).await;
+        return over(Box::new(stream), check, target).await;
     }
     let secured = insecure_tls::connect(&name_of(check.host.as_deref(), target), stream).await;
-    over(secured.map_err(|error| Failure::NoResponse(error.to_string()))?, check, target).await
+    over(Box::new(secured.map_err(|error| Failure::NoResponse(error.to_string()))?), check, target).await
 }
 
 async fn over(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: Box<dyn isopod_http::Io>,
     check: &HttpCheck,
     target: &Target,
 ) -> Result<StatusCode, Failure> {
-    let broken = |error: hyper::Error| Failure::NoResponse(error.to_string());
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    let request = request(check, &check.path, target, empty_body())?;
-    let answer = async { Ok(sender.send_request(request).await.map_err(broken)?.status()) };
-    while_open(connection, answer).await
+    let response = isopod_http::exchange(stream, request(check, &check.path, target, empty_body())?).await;
+    Ok(response.map_err(|error| Failure::NoResponse(error.to_string()))?.status())
 }
 
 fn request(check: &HttpCheck, uri: &str, target: &Target, body: Body) -> Result<Request<Body>, Failure> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
-use isopod_spec::backoff;
 use kube::client::Body;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -46,7 +45,7 @@ pub(super) async fn maintain(
             Some(End::Unknown) => return shutdown.cancelled().await,
             None => return,
         }
-        let wait = backoff::exponential(RETRY_MIN, RETRY_MAX, failures);
+        let wait = isopod_retry::exponential(RETRY_MIN, RETRY_MAX, failures);
         if shutdown.run_until_cancelled(tokio::time::sleep(wait)).await.is_none() {
             return;
         }
@@ -64,10 +63,7 @@ async fn connect(client: &kube::Client, node: &str, number_sender: &watch::Sende
             return End::Refused;
         }
         Err(error) => {
-            tracing::debug!(
-                error = isopod_node_pod::errors::chain(&error),
-                "the node's presence connection failed"
-            );
+            tracing::debug!(error = isopod_retry::chain(&error), "the node's presence connection failed");
             return End::Refused;
         }
     };

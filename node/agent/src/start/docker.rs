@@ -244,17 +244,14 @@ impl Starter {
             command.remove(0);
         }
         let memory = self.host.allocatable.get("memory").map_or(0, |it| u64::try_from(*it).unwrap_or(0));
+        let links = prepared.links.into_iter().map(Arc::unwrap_or_clone);
         let wanted = ContainerSpec {
             pod,
             declared,
             attempt: request.restart,
             image,
             command,
-            env: prepared
-                .env
-                .into_iter()
-                .chain(prepared.links.into_iter().map(Arc::unwrap_or_clone))
-                .collect(),
+            env: prepared.env.into_iter().chain(links).collect(),
             mounts: prepared.mounts,
             limits: limits(request, memory).map_err(not_configured)?,
             beside: request.beside.as_ref().map(process_of).transpose().map_err(not_configured)?,

@@ -69,7 +69,7 @@ async fn symbolic_links_are_not_followed() {
     }
 
     let connection = databases(volume.path(), "real/app.db").open("db").await.unwrap();
-    fs::rename(volume.path().join("real"), volume.path().join("moved")).unwrap();
+    isopod_fs::rename(&volume.path().join("real"), &volume.path().join("moved")).unwrap();
     symlink(outside.path(), volume.path().join("real")).unwrap();
     run(&connection, "PRAGMA journal_mode = PERSIST; CREATE TABLE t (a)").await.unwrap();
     assert_eq!(files(outside.path()), ["a.db", "a.db-wal"]);

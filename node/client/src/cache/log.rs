@@ -50,7 +50,7 @@ impl Log {
             log = Log::empty(directory, &path, &codecs[0])?;
         }
         log.file.set_len(log.end)?;
-        File::open(directory)?.sync_all()?;
+        isopod_fs::sync_directory(directory)?;
         Ok(log)
     }
 
@@ -96,9 +96,9 @@ impl Log {
             let batch = keys.iter().map(|key| Ok(((*key).to_owned(), self.get(key)?)));
             converted.append(&batch.collect::<io::Result<Batch>>()?)?;
         }
-        fs::rename(&temporary, self.directory.join(FILE))?;
+        isopod_fs::rename_unsynced(&temporary, &self.directory.join(FILE))?;
         *self = converted;
-        Ok(())
+        isopod_fs::sync_directory(&self.directory)
     }
 
     fn update_index(&mut self, key: &str, record: Option<Record>) {
@@ -140,7 +140,8 @@ impl Log {
         {
             tracing::warn!(%error, "failed to write the node's cache; until this is fixed, a restart needs the API");
             let path = self.directory.join(FILE);
-            if let Err(error) = fs::remove_file(&path).and_then(|()| File::open(&self.directory)?.sync_all())
+            if let Err(error) =
+                fs::remove_file(&path).and_then(|()| isopod_fs::sync_directory(&self.directory))
             {
                 tracing::error!(path = %path.display(), %error, "remove this outdated cache before restarting the node");
             }
@@ -178,13 +179,13 @@ impl Log {
         let temporary = self.directory.join(TEMPORARY);
         let file = open_private(&temporary)?;
         self.copy_to(&file).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-        fs::rename(&temporary, self.directory.join(FILE))?;
+        isopod_fs::rename_unsynced(&temporary, &self.directory.join(FILE))?;
         (self.file, self.end, self.unlinked) = (file, self.codec.header.len() as u64, false);
         for record in self.index.values_mut() {
             record.offset = self.end;
             self.end += record.length as u64;
         }
-        File::open(&self.directory)?.sync_all()
+        isopod_fs::sync_directory(&self.directory)
     }
 
     fn copy_to(&self, file: &File) -> io::Result<()> {

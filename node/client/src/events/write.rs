@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use http::{Request, StatusCode, header};
+use isopod_retry::TokenBucket;
 use isopod_spec::core::event::Names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource};
@@ -19,10 +20,9 @@ use super::PendingEvent;
 
 /// Maximum concurrent writes per kind. Small, so that events never crowd out status writes.
 const BATCH_SIZE: usize = 16;
-/// Normal events per second, once the burst is used up.
-const RATE: f64 = 100.0;
-/// Normal events that are written without rate limiting.
-const BURST: f64 = 1000.0;
+/// Normal events are written as they come up to a burst of this many, and then one per [`INTERVAL`].
+const BURST: u32 = 1000;
+const INTERVAL: Duration = Duration::from_millis(10);
 /// How long the first normal event waits for others. They share one disk sync in the store, and the status write that
 /// happens at the same time does not wait for it.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
@@ -71,11 +71,6 @@ struct Written {
     is_new: bool,
 }
 
-struct TokenBucket {
-    left: f64,
-    at: Instant,
-}
-
 impl EventWriter {
     pub(super) fn new(
         client: kube::Client,
@@ -106,11 +101,12 @@ impl Writer {
     }
 
     async fn run_throttled(mut self) {
-        let mut allowance = TokenBucket { left: BURST, at: Instant::now() };
+        let (bucket, start) = (TokenBucket::new(BURST * INTERVAL), Instant::now());
         while let Some(first) = self.notes.recv().await {
             let gather = if self.notes.len() < BATCH_SIZE { BATCH_DELAY } else { Duration::ZERO };
-            tokio::time::sleep(gather.max(allowance.pause())).await;
-            allowance.left -= self.write(first).await as f64;
+            tokio::time::sleep(gather.max(bucket.debt(start.elapsed()).unwrap_or_default())).await;
+            let (now, written) = (start.elapsed(), self.write(first).await);
+            bucket.charge(now, written as u32 * INTERVAL);
         }
     }
 
@@ -134,16 +130,6 @@ impl Writer {
             }
         });
         join_all(writes).await.len()
-    }
-}
-
-impl TokenBucket {
-    /// How long to wait until the token balance is no longer negative.
-    fn pause(&mut self) -> Duration {
-        let now = Instant::now();
-        self.left = (self.left + now.duration_since(self.at).as_secs_f64() * RATE).min(BURST);
-        self.at = now;
-        Duration::try_from_secs_f64(-self.left / RATE).unwrap_or_default()
     }
 }
 

@@ -4,15 +4,13 @@
 //! The fetched CAs are stored in a separate file, which applies only on top of the CA that the node was started with. A
 //! node that joins another cluster with the same directory therefore ignores it.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use http::Request;
-use isopod_node_pod::errors::chain;
+use isopod_retry::chain;
 use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -86,7 +84,7 @@ impl Authority {
             renewal.to_api.set_authority(&pem)?;
             renewal.to_members.set_authority(&pem)?;
             let (path, text) = (self.path.clone(), format!("{}{pem}", self.header));
-            tokio::task::spawn_blocking(move || write(&path, &text)).await??;
+            tokio::task::spawn_blocking(move || isopod_fs::replace(&path, text.as_bytes(), 0o666)).await??;
             tracing::info!(trusted = certificates(&pem).count(), "updated the cluster's CA");
             self.pem = pem;
         }
@@ -107,18 +105,9 @@ impl Authority {
 }
 
 fn certificates(pem: &str) -> impl Iterator<Item = CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok)
+    isopod_tls::pem::readable_certificates(pem).into_iter()
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn write(path: &Path, text: &str) -> io::Result<()> {
-    let draft = path.with_added_extension("new");
-    let mut file = File::create(&draft)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(draft, path)?;
-    File::open(path.with_file_name("."))?.sync_all()
+    hex::encode(Sha256::digest(bytes))
 }

@@ -63,7 +63,7 @@ fn append(log: &ContainerLog, lines: &[u8]) -> io::Result<()> {
     let mut file = open(log)?;
     let size = file.metadata()?.len();
     if size > 0 && size + lines.len() as u64 > log.file_bytes {
-        fs::rename(&log.path, log.rotated())?;
+        isopod_fs::rotate(&log.path, &log.rotated())?;
         file = OpenOptions::new().append(true).create(true).open(&log.path)?;
     }
     file.write_all(lines)

@@ -134,7 +134,7 @@ fn cluster_address_leads_to_ready_endpoints() {
         one_port(),
         &slices,
         expect![[r#"
-            "" Unsaid None: 127.42.0.1:8080 127.42.0.2:8080 of 4
+            "" Unspecified None: 127.42.0.1:8080 127.42.0.2:8080 of 4
             hosts: =127.42.0.1 =127.42.0.2
             listens: 127.43.0.9:80 Inside """#]],
     );
@@ -147,7 +147,7 @@ fn conditions_left_out_mean_ready() {
         one_port(),
         &slices,
         expect![[r#"
-            "" Unsaid None: 127.42.0.1:8080 of 1
+            "" Unspecified None: 127.42.0.1:8080 of 1
             hosts: =127.42.0.1
             listens: 127.43.0.9:80 Inside """#]],
     );
@@ -163,7 +163,7 @@ fn draining_endpoints_serve_only_where_none_is_ready() {
         one_port(),
         &slices,
         expect![[r#"
-            "" Unsaid None: 127.42.0.2:8080 of 3
+            "" Unspecified None: 127.42.0.2:8080 of 3
             hosts: 
             listens: 127.43.0.9:80 Inside """#]],
     );
@@ -176,7 +176,7 @@ fn published_endpoints_need_not_be_ready() {
         with(one_port(), "publishNotReadyAddresses", json!(true)),
         &slices,
         expect![[r#"
-            "" Unsaid None: 127.42.0.3:8080 of 1
+            "" Unspecified None: 127.42.0.3:8080 of 1
             hosts: =127.42.0.3
             listens: 127.43.0.9:80 Inside """#]],
     );
@@ -192,7 +192,7 @@ fn endpoint_in_two_slices_counts_once_in_its_better_state() {
         one_port(),
         &slices,
         expect![[r#"
-            "" Unsaid None: 127.42.0.1:8080 of 1
+            "" Unspecified None: 127.42.0.1:8080 of 1
             hosts: =127.42.0.1
             listens: 127.43.0.9:80 Inside """#]],
     );
@@ -246,7 +246,7 @@ fn one_number_may_be_a_port_of_both_protocols() {
         spec,
         &slices,
         expect![[r#"
-            "tcp" Unsaid None: 127.42.0.1:5300 127.42.0.2:5300 of 3; outside: 127.42.0.1:5300 of 3
+            "tcp" Unspecified None: 127.42.0.1:5300 127.42.0.2:5300 of 3; outside: 127.42.0.1:5300 of 3
             hosts: =127.42.0.1 =127.42.0.2
             listens: 127.43.0.9:53 Inside "tcp"
             datagrams: 127.0.0.1:30053 Outside to 127.42.0.1:5301
@@ -271,7 +271,7 @@ fn node_port_listens_and_has_its_own_policy() {
         spec,
         &slices,
         expect![[r#"
-            "" Unsaid ClientIp(10800s): 127.42.0.1:80 127.42.0.2:80 of 2; outside: 127.42.0.1:80 of 2
+            "" Unspecified ClientIp(10800s): 127.42.0.1:80 127.42.0.2:80 of 2; outside: 127.42.0.1:80 of 2
             hosts: =127.42.0.1 =127.42.0.2
             listens: 127.0.0.1:30080 Outside "", 127.43.0.9:80 Inside """#]],
     );
@@ -284,7 +284,7 @@ fn local_policy_never_leaves_the_node() {
         with(one_port(), "internalTrafficPolicy", json!("Local")),
         &slices,
         expect![[r#"
-            "" Unsaid None:  of 1; outside: 127.42.0.2:80 of 1
+            "" Unspecified None:  of 1; outside: 127.42.0.2:80 of 1
             hosts: =127.42.0.2
             listens: 127.43.0.9:80 Inside """#]],
     );
@@ -299,7 +299,7 @@ fn headless_service_has_hosts_and_no_address() {
         json!({"clusterIP": "None", "ports": [{"port": 80}]}),
         &slices,
         expect![[r#"
-            "" Unsaid None: 127.42.0.1:80 127.42.0.2:80 of 2
+            "" Unspecified None: 127.42.0.1:80 127.42.0.2:80 of 2
             hosts: db-0=127.42.0.1 =127.42.0.2
             listens: "#]],
     );
@@ -327,7 +327,7 @@ fn what_cannot_be_used_is_left_out() {
         json!({"clusterIP": "", "ports": [{"port": 80}, {"name": "huge", "port": 70_000}]}),
         &slices,
         expect![[r#"
-            "" Unsaid None: 127.42.0.1:80 of 1
+            "" Unspecified None: 127.42.0.1:80 of 1
             hosts: =127.42.0.1
             listens: "#]],
     );

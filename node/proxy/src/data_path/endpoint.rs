@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use isopod_node_net::local::{LocalPods, Slot};
-use isopod_spec::backoff;
 use tokio::time::Instant;
 
 use super::remote::Pool;
@@ -167,7 +166,7 @@ impl fmt::Debug for Endpoint {
 
 /// The duration of an ejection after this many earlier consecutive failures, in milliseconds.
 fn ejection(failures: u32) -> u64 {
-    backoff::exponential(FIRST_EJECTION, LONGEST_EJECTION, failures.saturating_add(1)).as_millis() as u64
+    isopod_retry::exponential(FIRST_EJECTION, LONGEST_EJECTION, failures.saturating_add(1)).as_millis() as u64
 }
 
 /// Counts one request or connection of an endpoint, until dropped.

@@ -51,9 +51,8 @@ impl DataPath {
             Err(error) => return Err(Failed::Connect(Box::new(request), error)),
         };
         let lost = |error: hyper::Error| Failed::Lost(error.into());
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
-        self.pooled.spawn(connection.with_upgrades());
+        let (mut sender, connection) = isopod_http::handshake(Box::new(stream)).await.map_err(lost)?;
+        self.pooled.spawn(connection);
         let (client, is_connect) = (hyper::upgrade::on(&mut request), request.method() == Method::CONNECT);
         if let Some(Offer(Some(protocol))) = request.extensions_mut().remove() {
             request.headers_mut().insert(UPGRADE, protocol);

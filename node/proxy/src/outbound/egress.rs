@@ -13,7 +13,7 @@ use http::header::{HOST, HeaderValue};
 use http::uri::{Authority, PathAndQuery, Scheme, Uri};
 use http::{Request, Response};
 use http_body_util::BodyExt;
-use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns;
@@ -25,7 +25,7 @@ use isopod_node_policy::Enforcer;
 use isopod_spec::core::pod::egress::{Egress, NODE_HOST, NODE_HOST_ADDRESS, is_node_host};
 use moka::ops::compute::{CompResult, Op};
 use moka::sync::Cache;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
@@ -271,8 +271,13 @@ impl EgressClient {
         readdress(&mut request, if is_node_host(host) { NODE_HOST } else { host }, port)?;
         strip_connection(request.headers_mut());
         keep_body_of_get(&mut request).await;
-        let new =
-            |resolver| Clients::new(self.trust.get_or_init(trust_of_host).clone(), resolver, &self.spawn);
+        let new = |resolver| {
+            Clients::new(
+                self.trust.get_or_init(|| isopod_tls::Trust::system().config()).clone(),
+                resolver,
+                &self.spawn,
+            )
+        };
         let pinned = only
             .map(|addrs| self.pinned.get_with(addrs.clone(), || Arc::new(new(Resolver(Some(addrs.into()))))));
         let clients = pinned.as_deref().unwrap_or_else(|| self.clients.get_or_init(|| new(Resolver(None))));
@@ -313,6 +318,10 @@ impl Clients {
         http.set_keepalive_interval(Some(KEEPALIVE));
         http.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let https = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http();
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the data path has its own executor, and negotiates HTTP/2"
+        )]
         let builder = Client::builder(spawn.clone());
         Clients {
             any: builder.build(https().enable_all_versions().wrap_connector(http.clone())),
@@ -324,15 +333,6 @@ impl Clients {
 /// Whether an allowed name may resolve to this address.
 fn is_external(addr: IpAddr) -> bool {
     Egress::allows_resolved(addr) && !HostRoutes::cover(addr)
-}
-
-/// Trusts the root certificates of this host. Where it has none, plain HTTP still works.
-fn trust_of_host() -> ClientConfig {
-    let roots = ClientConfig::builder().with_native_roots().unwrap_or_else(|error| {
-        tracing::warn!(%error, "no root certificates found on this host: HTTPS requests from pods will fail");
-        ClientConfig::builder().with_root_certificates(RootCertStore::empty())
-    });
-    roots.with_no_client_auth()
 }
 
 /// Redirects a request to this host. The original host stays in the `host` header, unless the request may use HTTP/2
@@ -440,7 +440,7 @@ mod tests {
         let addr = listener.local_addr().unwrap();
         let _server = AbortOnDropHandle::new(tokio::spawn(serve(listener, Arc::new(server).into())));
 
-        let mut roots = RootCertStore::empty();
+        let mut roots = rustls::RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         let outside = EgressClient::new(Egress::default(), Enforcer::default(), Spawn(TaskTracker::new()));

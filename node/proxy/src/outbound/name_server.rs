@@ -72,10 +72,7 @@ impl NameServer {
     pub(crate) async fn serve_tcp(self, listener: TcpListener) {
         let mut open = JoinSet::new();
         loop {
-            let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(ERROR_PAUSE).await;
-                continue;
-            };
+            let (stream, _) = isopod_http::accept(&listener).await;
             wait_for_capacity(&mut open).await;
             let server = self.clone();
             open.spawn(async move {

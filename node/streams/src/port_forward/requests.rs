@@ -10,7 +10,6 @@ use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode, Uri, Version};
 use http_body_util::BodyExt as _;
-use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use isopod_node_net::body::BoxError;
 use isopod_node_net::hop_headers::strip_connection;
@@ -87,12 +86,13 @@ impl PortForwarder {
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        if !self.requests.drive(connection.with_upgrades()) {
+            isopod_http::handshake(Box::new(stream)).await.map_err(io::Error::other)?;
+        if !self.requests.drive(connection) {
             return Err(io::Error::other("too many proxy connections to pods on this node"));
         }
         let (mut shell, request) = for_pod(request, path);
-        let mut response = sender.send_request(request).await.map_err(io::Error::other)?;
+        let mut response =
+            sender.send_request(request.map(isopod_http::boxed)).await.map_err(io::Error::other)?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             strip_connection(response.headers_mut());
             return Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()));

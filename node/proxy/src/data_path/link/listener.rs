@@ -10,7 +10,7 @@ use bytes::Bytes;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
@@ -45,15 +45,9 @@ impl Listener {
         let mut handshakes = std::collections::VecDeque::new();
         let accept = || async {
             isopod_node_net::handover::resumed().await;
-            self.socket.accept().await
+            isopod_http::accept(&self.socket).await
         };
-        while let Some(accepted) = stop.run_until_cancelled(accept()).await {
-            let Ok((tcp, from)) =
-                accepted.inspect_err(|error| tracing::warn!(%error, "failed to accept link connection"))
-            else {
-                sleep(Duration::from_millis(100)).await;
-                continue;
-            };
+        while let Some((tcp, from)) = stop.run_until_cancelled(accept()).await {
             if handshakes.len() >= HANDSHAKES {
                 handshakes.pop_front();
             }

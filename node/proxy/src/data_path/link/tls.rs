@@ -15,8 +15,9 @@ use crate::Network;
 pub(super) const BUFFER_LIMIT: Option<usize> = Some(SEND_BUFFER);
 
 /// Both ends' settings. They follow renewals of the certificates and rotations of the CA.
+#[expect(clippy::disallowed_methods, reason = "the link allows only TLS 1.3")]
 pub(crate) fn configure(network: &Network) -> Result<(TlsConnector, TlsAcceptor), TlsError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = isopod_tls::provider();
     let trust = network.client.trust(&network.authority_pem)?;
     let unusable = |source| TlsError::Unusable { what: "the certificates of the link", source };
     let mut client = ClientConfig::builder_with_provider(provider.clone())
