@@ -77,8 +77,6 @@ fn parse(text: &str) -> Option<Duration> {
     }
     match nanos(text)? {
         0 if text.contains(|digit: char| ('1'..='9').contains(&digit)) => None,
-        // Rounding to microseconds removes the error of floating point, which makes 4.1s a nanosecond short.
-        nanos @ 1000.. => Some(Duration::from_micros((nanos + 500) / 1000)),
         nanos => Some(Duration::from_nanos(nanos)),
     }
 }

@@ -289,7 +289,7 @@ async fn send<T: DeserializeOwned>(
             return serde_json::from_slice(&response).context("cannot decode the member's response");
         }
         if head.status == StatusCode::NOT_FOUND && !head.headers.contains_key(key_value::VERSION_HEADER) {
-            bail!("this member runs a release without the key-value store: upgrade it");
+            bail!("this member runs release 0.1.0, which has no key-value store: upgrade it");
         }
         let status: Status = serde_json::from_slice(&response).unwrap_or_default();
         let may_retry = status.details.is_some_and(|details| details.retry_after_seconds.is_some());

@@ -215,7 +215,7 @@ fn a_missing_import_gets_a_warning_and_traps_only_when_it_is_called() {
 
 #[test]
 fn an_import_of_another_version_gets_a_warning_with_the_nearest() {
-    let (cluster, directory) = (Cluster::shared(), tempfile::tempdir().expect("a temporary folder"));
+    let (cluster, directory) = (Cluster::shared(), tempfile::tempdir().expect("a temporary directory"));
     let file = directory.path().join("later.wasm");
     // A component that consists only of this import.
     let bytes = b"\0asm\x0d\0\x01\0\x07\x03\x01\x42\0\x0a\x1a\x01\0\x15wasi:http/types@0.4.0\x05\0";
@@ -229,7 +229,7 @@ fn an_import_of_another_version_gets_a_warning_with_the_nearest() {
 #[test]
 fn a_corrupt_file_is_refused_when_it_is_pushed() {
     let cluster = Cluster::shared();
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let text = directory.path().join("text.wasm");
     std::fs::write(&text, "not wasm").expect("written");
     let error = cluster.isopod(&["push", &text.display().to_string(), "registry.local/bad:v1"]).err();
@@ -412,7 +412,7 @@ fn bodies_too_large_or_too_deep_are_refused() {
         "{\"a\":".repeat(10_000),
         "}".repeat(10_000)
     );
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let file = directory.path().join("deep.json");
     std::fs::write(&file, deep).expect("written");
     let error = cluster

@@ -134,8 +134,8 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80}}]}}
 fn a_volume_made_by_hand_is_found_kept_from_deletion_and_retained() {
     let cluster = Cluster::start();
     cluster.push_guest("unruly");
-    let host = tempfile::tempdir().expect("a temporary folder");
-    std::fs::create_dir(host.path().join("own")).expect("a folder");
+    let host = tempfile::tempdir().expect("a temporary directory");
+    std::fs::create_dir(host.path().join("own")).expect("a directory");
     std::fs::write(host.path().join("own/there"), "of the host").expect("written");
     let path = host.path().display();
     cluster.apply(&format!(

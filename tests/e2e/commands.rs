@@ -156,7 +156,7 @@ fn every_form_of_output_and_every_condition_to_wait_for_is_served() {
 /// Writes the files that the commands below refer to.
 fn write_manifests(cluster: &Cluster) {
     let write = |name: &str, text: &str| {
-        std::fs::create_dir_all(cluster.scratch_dir().join("k")).expect("a folder can be made");
+        std::fs::create_dir_all(cluster.scratch_dir().join("k")).expect("a directory can be made");
         std::fs::write(cluster.scratch_dir().join(name), text).expect("a file can be written");
     };
     let map = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\ndata: {colour: green}\n";

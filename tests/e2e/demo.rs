@@ -20,7 +20,7 @@ fn demo(data_dir: &Path, ranges: &Ranges) -> String {
 
 #[test]
 fn demo_answers_from_three_pods_and_ends_with_status_0() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let ranges = Ranges::claim();
     let printed = demo(directory.path(), &ranges);
     assert_eq!(
@@ -99,7 +99,7 @@ fn kubectl(printed: &[String], args: &[&str]) -> String {
 
 #[test]
 fn demo_stays_until_it_is_interrupted_and_ends_well() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let ranges = Ranges::claim();
     let (mut running, printed) = start_demo(directory.path(), &ranges);
     // The suggested next step works: the second-to-last line is a curl command.
@@ -123,7 +123,7 @@ fn demo_stays_until_it_is_interrupted_and_ends_well() {
 
 #[test]
 fn a_demo_that_fails_shows_how_it_goes_on_and_says_why() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let ranges = Ranges::claim();
     let (mut running, printed) = start_demo(directory.path(), &ranges);
     // Make the only node unschedulable.
@@ -148,7 +148,7 @@ fn files(directory: &Path, except: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut directories = vec![directory.to_owned()];
     while let Some(directory) = directories.pop() {
-        for entry in std::fs::read_dir(directory).expect("a readable folder") {
+        for entry in std::fs::read_dir(directory).expect("a readable directory") {
             let path = entry.expect("a readable entry").path();
             if path.is_dir() && path != except {
                 directories.push(path);
@@ -162,9 +162,9 @@ fn files(directory: &Path, except: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn all_state_is_in_one_directory_and_deleting_it_uninstalls() {
-    let machine = tempfile::tempdir().expect("a temporary folder");
+    let machine = tempfile::tempdir().expect("a temporary directory");
     let home = machine.path().join("home");
-    std::fs::create_dir(&home).expect("a folder can be made");
+    std::fs::create_dir(&home).expect("a directory can be made");
     let kept = home.join(".local/share/isopod");
     let ranges = Ranges::claim();
     // Run as an unprivileged user, with no other programs available.
@@ -179,14 +179,14 @@ fn all_state_is_in_one_directory_and_deleting_it_uninstalls() {
     assert!(answers().contains("30 more requests were served by:"));
     assert!(kept.join("admin.kubeconfig").exists());
     assert_eq!(files(&home, &kept), Vec::<PathBuf>::new());
-    std::fs::remove_dir_all(&kept).expect("the folder can be deleted");
+    std::fs::remove_dir_all(&kept).expect("the directory can be deleted");
     assert!(answers().contains("30 more requests were served by:"), "as on the first day");
 }
 
 #[test]
 fn dev_serves_what_is_pushed_created_and_exposed() {
     // The README's commands, one by one; only the ports differ.
-    let home = tempfile::tempdir().expect("a temporary folder");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let ranges = Ranges::claim();
     let mut command = command("dev", &ranges);
     command.env("HOME", home.path()).env_remove("XDG_DATA_HOME").stdout(Stdio::piped());
@@ -224,7 +224,7 @@ fn dev_serves_what_is_pushed_created_and_exposed() {
 
 #[test]
 fn server_is_a_member_without_a_node() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let mut command = Command::new(isopod());
     let any = "127.0.0.1:0";
     command.args(["server", "--init", "-o", "json", "--listen", any, "--peer-listen", any, "--data-dir"]);

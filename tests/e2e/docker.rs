@@ -121,7 +121,7 @@ fn a_docker_pod_ends_as_its_program_does() {
 fn a_docker_container_beyond_its_memory_is_oom_killed() {
     let docker = Dockerd::start();
     let cluster = cluster(&docker);
-    let control_dir = tempfile::tempdir().expect("a temporary folder");
+    let control_dir = tempfile::tempdir().expect("a temporary directory");
     let tell = |word| std::fs::write(control_dir.path().join(word), "").expect("a file can be written");
     let eats = "hear() { until test -e /told/$1; do sleep 0.1; done; }; \
                 hear eat; dd if=/dev/zero of=/dev/null bs=64M count=9; ended=$?; hear end; exit $ended";

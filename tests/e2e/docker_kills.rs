@@ -150,7 +150,7 @@ fn an_image_that_was_being_handed_to_the_daemon_comes_again() {
 fn a_node_that_dies_in_an_init_container_or_a_hook_goes_on_from_there() {
     let docker = Dockerd::start();
     let mut cluster = super::docker::cluster(&docker);
-    let host = tempfile::tempdir().expect("a temporary folder");
+    let host = tempfile::tempdir().expect("a temporary directory");
     let file = |name: &str| host.path().join(name);
     let output = || std::fs::read_to_string(file("said")).unwrap_or_default();
     let await_said = |word: &str| {

@@ -50,7 +50,7 @@ fn a_docker_container_is_probed_by_its_ports_and_its_programs() {
 fn hooks_run_programs_in_a_docker_container() {
     let docker = Dockerd::start();
     let cluster = cluster(&docker);
-    let host = tempfile::tempdir().expect("a temporary folder");
+    let host = tempfile::tempdir().expect("a temporary directory");
     let hooks = "
     volumeMounts: [{name: h, mountPath: /h}]
     lifecycle:

@@ -111,7 +111,7 @@ fn a_drill_does_not_begin_what_the_cluster_cannot_stand() {
 
 #[test]
 fn a_drill_requires_an_empty_directory() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(directory.path().join("precious"), "mine").expect("it can be written");
     let refused = run(Command::new(isopod()).arg("drill").arg("--data-dir").arg(directory.path()), "").err();
     assert!(refused.contains("is not empty"), "{refused}");

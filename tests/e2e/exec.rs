@@ -95,10 +95,10 @@ fn kubectl_copies_files_both_ways() {
     let cluster = cluster(&docker);
     cluster.apply(&TWO.replace("IMAGE", BUSYBOX));
     cluster.await_ready("two");
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let content: Vec<u8> = (0..3_000_000_u32).map(|at| ((at * 31) >> 3) as u8).collect();
     let (there, back) = (directory.path().join("there"), directory.path().join("back"));
-    std::fs::create_dir(&there).expect("a folder can be made");
+    std::fs::create_dir(&there).expect("a directory can be made");
     std::fs::write(there.join("file"), &content).expect("a file can be written");
     cluster.kubectl(&["cp", &there.display().to_string(), "two:/tmp/copied", "-c", "second"]).ok();
     cluster.kubectl(&["cp", "two:/tmp/copied", &back.display().to_string(), "-c", "second"]).ok();

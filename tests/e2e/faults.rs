@@ -192,7 +192,7 @@ fn a_leader_with_a_full_disk_holds_up_nobody_and_catches_up_when_there_is_space(
 
 #[test]
 fn a_member_whose_log_cannot_be_written_goes_on() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     // The second start tries to log a note about `--init`.
     for name in ["founded", "continued"] {
         let server =
@@ -206,7 +206,7 @@ fn a_member_whose_log_cannot_be_written_goes_on() {
 /// an outcome.
 #[track_caller]
 fn fill<T>(server: &Server, mut seen: impl FnMut(Outcome) -> Option<T>) -> T {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let large = directory.path().join("large");
     fs::write(&large, vec![b'x'; 900 << 10]).expect("it can be written");
     let from_file = format!("--from-file={}", large.display());

@@ -14,7 +14,7 @@ use isopod_tests::{Ranges, eventually, run};
 
 #[test]
 fn a_node_joins_with_a_token_runs_pods_and_needs_none_to_start_again() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let ranges = Ranges::claim();
     let [_, pods, _, services] = ranges.args() else { panic!("two ranges with their flags") };
     let begin = StartMode::InitWith(vec!["--service-cidr".into(), services.clone()]);
@@ -52,7 +52,7 @@ fn a_node_joins_with_a_token_runs_pods_and_needs_none_to_start_again() {
 
 #[test]
 fn a_rejected_node_gets_the_reason() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let server = Server::start(&directory.path().join("server"), &StartMode::Init).expect("it starts");
     let (api, for_servers, for_nodes) = (server.api(), token(&server, "server"), token(&server, "node"));
     let data_dir = directory.path().join("node");

@@ -16,6 +16,7 @@ mod claims;
 mod cli;
 mod cli_objects;
 mod client_environment;
+mod client_files;
 mod clients;
 mod clocks;
 mod commands;

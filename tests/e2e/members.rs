@@ -318,7 +318,7 @@ fn a_member_whose_directory_is_gone_rejoins() {
     let asked = (lost + 1) % 3;
     let (api, token) = (plane.servers[asked].api(), plane.servers[asked].token());
     plane.servers[lost].kill();
-    fs::remove_dir_all(plane.servers[lost].data_dir()).expect("the folder is there");
+    fs::remove_dir_all(plane.servers[lost].data_dir()).expect("the directory is there");
     plane.servers[lost].restart(&["--join", &api, "--token", &token]);
     plane.servers[asked].await_voters(3);
     let ids: Vec<_> = plane.servers[lost].members().iter().map(|member| member["id"].as_u64()).collect();
@@ -330,7 +330,7 @@ fn a_member_whose_directory_is_gone_rejoins() {
     let asked = (lost + 1) % 3;
     let (name, dir) = (plane.servers[lost].name(), plane.servers[lost].data_dir().to_owned());
     plane.servers[lost].kill();
-    fs::remove_dir_all(&dir).expect("the folder is there");
+    fs::remove_dir_all(&dir).expect("the directory is there");
     eventually("the loss is noticed", || {
         let members = plane.servers[asked].members();
         if members.iter().any(|m| m["state"] == "silent") { Ok(()) } else { Err(format!("{members:?}")) }

@@ -183,7 +183,7 @@ fn refuses_changed(dir: &Path, file: &Path, change: impl FnOnce(&[u8]) -> Vec<u8
 }
 
 fn files_of_store(dir: &Path, suffix: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir.join("store")).expect("the store has a folder");
+    let entries = fs::read_dir(dir.join("store")).expect("the store has a directory");
     let files = entries.map(|entry| entry.expect("it can be read").path());
     let mut files: Vec<_> = files.filter(|path| path.display().to_string().ends_with(suffix)).collect();
     files.sort_unstable();

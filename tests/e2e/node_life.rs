@@ -22,7 +22,7 @@ pub(crate) struct Fixture {
 impl Fixture {
     #[track_caller]
     pub(crate) fn start(more: &[&str]) -> Fixture {
-        let directory = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let ranges = Ranges::claim();
         let [_, _, flag, services] = ranges.args() else { panic!("two ranges with their flags") };
         let mut args = vec![flag.clone(), services.clone()];
@@ -274,7 +274,7 @@ fn a_node_that_is_stopped_lets_its_docker_pods_end_in_order() {
     let docker = Dockerd::start();
     let fixture = Fixture::start(&[]);
     let mut node = fixture.join_with("n1", 0, &["--docker", &docker.socket().display().to_string()]);
-    let said = tempfile::tempdir().expect("a temporary folder");
+    let said = tempfile::tempdir().expect("a temporary directory");
     let pod = format!(
         "
 apiVersion: v1
@@ -388,11 +388,11 @@ fn a_rejoined_node_reports_the_missing_directory_of_a_claim_until_it_is_back() {
     delete();
     server.kubectl(&["delete", "node/n1"]).ok();
     std::fs::remove_file(data.join("node.json")).expect("the node has joined");
-    std::fs::rename(&directory, &aside).expect("the folder was made");
+    std::fs::rename(&directory, &aside).expect("the directory was made");
     let _node = fixture.join("n1", 0);
     apply();
     await_contains("events", "{.items[*].message}", "is missing since this node rejoined");
-    std::fs::rename(&aside, &directory).expect("the folder can be put back");
+    std::fs::rename(&aside, &directory).expect("the directory can be put back");
     delete();
     apply();
     await_contains("pod/again", "{.status.phase}", "Running");

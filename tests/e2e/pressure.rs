@@ -272,7 +272,7 @@ fn what_a_docker_container_wrote_counts_after_its_end_and_goes_with_its_evicted_
 #[test]
 #[ignore = "needs root"]
 fn a_node_with_a_full_disk_says_so_and_needs_room_for_the_artifact_only() {
-    let (disk, directory) = (SmallDisk::mount("64m"), tempfile::tempdir().expect("a temporary folder"));
+    let (disk, directory) = (SmallDisk::mount("64m"), tempfile::tempdir().expect("a temporary directory"));
     let ranges = Ranges::claim();
     let [_, pods, _, services] = ranges.args() else { panic!("two ranges with their flags") };
     let begin = StartMode::InitWith(vec!["--service-cidr".into(), services.clone()]);

@@ -225,7 +225,7 @@ fn a_startup_probe_holds_the_others_back() {
 fn hooks_are_called_after_the_start_and_before_the_stop() {
     let cluster = Cluster::shared();
     cluster.push_guest("unruly");
-    let host = tempfile::tempdir().expect("a temporary folder");
+    let host = tempfile::tempdir().expect("a temporary directory");
     cluster.apply(&format!(
         "
 apiVersion: v1

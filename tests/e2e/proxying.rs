@@ -116,9 +116,7 @@ fn a_connection_that_a_pod_takes_over_is_handed_through() {
     printed.read_line(&mut line).expect("it says where it listens");
     let mut client =
         TcpStream::connect(line.trim().rsplit(' ').next().unwrap_or_default()).expect("it listens");
-    let ask = format!(
-        "GET /api/v1/namespaces/default/pods/talker:7000/proxy/talk HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n"
-    );
+    let ask = "GET /api/v1/namespaces/default/pods/talker:7000/proxy/talk HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n";
     client.write_all(ask.as_bytes()).expect("it is taken");
     let mut response = BufReader::new(client.try_clone().expect("a second handle"));
     let mut head = String::new();

@@ -45,7 +45,7 @@ fn objects_survive_sigkill() {
 fn a_taken_port_is_named_and_changes_nothing() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound").to_string();
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let error = dev(directory.path(), &address).err();
     assert!(error.contains(&format!("cannot listen on {address}")), "{error}");
     assert!(error.contains("try: use another address, such as --listen 127.0.0.1:0"), "{error}");
@@ -62,7 +62,7 @@ fn a_taken_port_is_named_and_changes_nothing() {
 
 #[test]
 fn a_privileged_port_is_named_with_the_remedy() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let data_dir = directory.path().join("data");
     for (option, address, [listen, ingress]) in [
         ("--listen", "127.0.0.1:443", ["127.0.0.1:443", ANY]),
@@ -94,7 +94,7 @@ pub(crate) fn largest(directory: &Path) -> PathBuf {
     let mut files = Vec::new();
     let mut directories = vec![directory.to_owned()];
     while let Some(directory) = directories.pop() {
-        for entry in std::fs::read_dir(directory).expect("a readable folder") {
+        for entry in std::fs::read_dir(directory).expect("a readable directory") {
             let entry = entry.expect("a readable entry");
             let metadata = entry.metadata().expect("a readable file");
             if metadata.is_dir() {

@@ -16,7 +16,7 @@ fn what_was_pushed_is_an_oci_artifact() {
     let tags: Value = serde_json::from_str(&cluster.curl_api(&[], "/v2/tools/tool/tags/list")).expect("JSON");
     assert_eq!(tags, json!({"name": "tools/tool", "tags": ["v1"]}));
     let manifest = cluster.curl_api(&[], "/v2/tools/tool/manifests/v1");
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let file = directory.path().join("manifest");
     std::fs::write(&file, &manifest).expect("written");
     assert!(pushed.contains(&sha256(&file)), "{pushed}");
@@ -61,7 +61,7 @@ fn config_of(cluster: &Cluster, repository: &str) -> Value {
 fn an_artifact_pushed_by_another_tool_runs() {
     let cluster = Cluster::shared();
     let repository = cluster.repository("mine");
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let config = directory.path().join("config");
     std::fs::write(&config, "{}").expect("written");
     let descriptor = |kind: &str, file: &Path| {

@@ -92,7 +92,7 @@ fn a_join_token_does_not_take_the_place_of_a_node_of_dev() {
     let cluster = Cluster::start();
     let token = cluster.isopod(&["token", "create", "--role", "node"]).ok();
     let api = cluster.kubectl(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"]).ok();
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let args = ["--server", api.trim_start_matches("https://"), "--token", token.trim(), "--name", "isopod"];
     let error = run(&mut isopod_tests::node::Node::command(directory.path(), &args), "").err();
     assert!(error.contains("node isopod already exists"), "{error}");

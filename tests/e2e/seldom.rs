@@ -121,7 +121,7 @@ fn what_is_left_of_kubectl_works_too() {
     let cluster = Cluster::start();
     push_hello(&cluster, "v1");
     let write = |name: &str, text: &str| {
-        std::fs::create_dir_all(cluster.scratch_dir().join("set")).expect("a folder can be made");
+        std::fs::create_dir_all(cluster.scratch_dir().join("set")).expect("a directory can be made");
         std::fs::write(cluster.scratch_dir().join(name), text).expect("a file can be written");
     };
     let map = |name: &str, value: &str| {

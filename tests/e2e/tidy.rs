@@ -11,11 +11,12 @@ const FILE_LINES_MAX: usize = 600;
 
 /// For each top-level directory, the others whose crates its own may use (ARCHITECTURE.md).
 const LAYERS: &[(&str, &[&str])] = &[
-    ("spec", &[]),
-    ("raft-store", &[]),
-    ("control", &["spec", "raft-store"]),
-    ("node", &["spec"]),
-    ("cli", &["spec", "raft-store", "control", "node"]),
+    ("base", &[]),
+    ("spec", &["base"]),
+    ("raft-store", &["base"]),
+    ("control", &["base", "spec", "raft-store"]),
+    ("node", &["base", "spec"]),
+    ("cli", &["base", "spec", "raft-store", "control", "node"]),
 ];
 
 /// Libraries that only one crate may use, by the prefix of their names.
@@ -148,13 +149,14 @@ const IMPURE: &[&str] =
 
 #[test]
 fn rules_depend_on_their_arguments_alone() {
-    let rules = tracked(".rs").into_iter().filter(|path| path.starts_with(root().join("spec/src")));
+    let rules = tracked(".rs").into_iter().filter(|path| path.starts_with(root().join("spec")));
+    let rules = rules.filter(|path| !path.starts_with(root().join("spec/tests")));
     let impure = rules.flat_map(|path| {
         let text = read(&path);
         let found = IMPURE.iter().filter(|word| text.contains(*word));
         found.map(|word| format!("{} uses {word}", path.display())).collect::<Vec<_>>()
     });
-    assert_none("rules that ask more than they are told", &impure.collect::<Vec<_>>());
+    assert_none("rules that do I/O or read a clock", &impure.collect::<Vec<_>>());
 }
 
 #[test]
@@ -176,7 +178,7 @@ fn no_task_is_left_to_itself() {
 fn every_dependency_is_used() {
     let mut unused = Vec::new();
     for manifest in tracked("/Cargo.toml") {
-        let directory = manifest.parent().expect("a file lies in a folder");
+        let directory = manifest.parent().expect("a file lies in a directory");
         let text = read(&manifest);
         if !text.contains("name = \"isopod") {
             continue;

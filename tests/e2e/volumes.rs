@@ -90,7 +90,7 @@ spec: {selector: {app: pair}, ports: [{port: 80, targetPort: 82}]}
 #[test]
 fn a_volume_holds_the_files_of_an_image() {
     let (cluster, registry) = (Cluster::shared(), ImageRegistry::start());
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     std::fs::create_dir(directory.path().join("models")).expect("it can be made");
     std::fs::write(directory.path().join("models/small"), "weights\n").expect("it can be written");
     let layer = directory.path().join("layer.tar");
@@ -259,7 +259,7 @@ fn a_missing_config_map_secret_or_key_is_named_and_awaited() {
 #[test]
 fn a_host_path_is_the_machines_own_directory_and_read_only_when_mounted_so() {
     let cluster = Cluster::shared();
-    let host = tempfile::tempdir().expect("a temporary folder");
+    let host = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(host.path().join("there"), "of the host").expect("written");
     let path = host.path().display();
     start(
@@ -320,7 +320,7 @@ fn an_empty_dir_in_memory_holds_its_size_and_no_more() {
     assert_eq!(cluster.await_response("quick", "/read?/fixed/a"), "written\n");
     let uid = cluster.field("pod/quick", "{.metadata.uid}");
     let directory = cluster.data_dir().join("nodes/isopod/volumes").join(uid).join("m");
-    std::fs::create_dir(directory.join("cache")).expect("a folder takes none of it");
+    std::fs::create_dir(directory.join("cache")).expect("a directory takes none of it");
     std::fs::write(directory.join("large"), vec![1; 1 << 20]).expect_err("it is full");
     // The scan that evicts this pod also sees the full volume.
     serve_files(&cluster, "grows", "[{name: e, mountPath: /e}]", "[{name: e, emptyDir: {sizeLimit: 1Ki}}]");

@@ -44,7 +44,7 @@ fn an_answer_under_way_is_finished_when_its_pod_is_deleted() {
     let cluster = Cluster::shared();
     deploy_unruly(&cluster);
     cluster.await_response("unruly", "/");
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let body = directory.path().join("body");
     let mut curl = std::process::Command::new("curl");
     // Slow enough that the pod is deleted in the middle of it.

@@ -40,7 +40,7 @@ impl Clock {
     /// Creates a clock with no offset.
     #[track_caller]
     pub fn new() -> Clock {
-        let clock = Clock { directory: tempfile::tempdir().expect("a temporary folder") };
+        let clock = Clock { directory: tempfile::tempdir().expect("a temporary directory") };
         let source = clock.directory.path().join("clock.c");
         std::fs::write(&source, SOURCE).expect("it can be written");
         std::fs::write(clock.shift(), 0_i64.to_ne_bytes()).expect("it can be written");

@@ -79,7 +79,8 @@ impl Cluster {
     /// Starts a cluster and waits for its banner.
     #[track_caller]
     pub fn with(options: Options) -> Cluster {
-        let directory = options.data_dir.is_none().then(|| tempfile::tempdir().expect("a temporary folder"));
+        let directory =
+            options.data_dir.is_none().then(|| tempfile::tempdir().expect("a temporary directory"));
         let data_dir =
             options.data_dir.unwrap_or_else(|| directory.as_ref().expect("made above").path().join("data"));
         let ranges = Ranges::claim();
@@ -251,9 +252,9 @@ const NOBODY: u32 = 65534;
 /// Wraps the command to run as `nobody`. That user is given `data_dir` and its parent, and runs a copy of the binary in
 /// the parent.
 pub fn as_nobody(command: &Command, data_dir: &Path) -> Command {
-    let directory = data_dir.parent().expect("the data folder lies in a folder of the test");
+    let directory = data_dir.parent().expect("the data folder lies in a directory of the test");
     let binary = directory.join("isopod");
-    std::fs::create_dir_all(data_dir).expect("a folder can be made");
+    std::fs::create_dir_all(data_dir).expect("a directory can be made");
     std::fs::copy(command.get_program(), &binary).expect("the binary can be copied");
     for path in [directory, data_dir, binary.as_path()] {
         std::os::unix::fs::chown(path, Some(NOBODY), Some(NOBODY)).expect("root may give files away");
@@ -286,7 +287,7 @@ impl Ranges {
         // Per user, since one user cannot write to another's lock files.
         let user = std::fs::metadata("/proc/self").expect("/proc is mounted").uid();
         let directory = std::env::temp_dir().join(format!("isopod-test-ranges-{user}"));
-        std::fs::create_dir_all(&directory).expect("a folder for locks can be made");
+        std::fs::create_dir_all(&directory).expect("a directory for locks can be made");
         for attempt in 0..PAIRS {
             let pair = (std::process::id() + attempt) % PAIRS;
             let lock = File::create(directory.join(pair.to_string())).expect("a lock file can be made");

@@ -81,7 +81,7 @@ impl Server {
             StartMode::Resume(args) => drop(command.args(args)),
         }
         let log = std::fs::File::options().create(true).append(true).open(log_of(data_dir));
-        let log = log.expect("a log file beside the folder");
+        let log = log.expect("a log file beside the directory");
         let before = log.metadata().expect("a file has a length").len();
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
         let mut child = command.spawn().expect("the isopod binary starts");
@@ -278,7 +278,7 @@ impl ControlPlane {
     /// Starts a single member, with extra arguments.
     #[track_caller]
     pub fn init(args: Vec<String>) -> ControlPlane {
-        let directory = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let first = Server::start(&directory.path().join("1"), &StartMode::InitWith(args));
         let first = first.unwrap_or_else(|error| panic!("the first server does not start: {error}"));
         let plane = ControlPlane { servers: vec![first], directory: Some(directory) };

@@ -16,7 +16,7 @@ impl SmallDisk {
     /// Mounts one of this size, in the syntax of `mount`, such as `160m`.
     #[track_caller]
     pub fn mount(size: &str) -> SmallDisk {
-        let directory = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "isopod-test"]).arg(directory.path());
         run(&mut mount, "").ok();

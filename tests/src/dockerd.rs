@@ -41,7 +41,7 @@ impl Dockerd {
             is_root() && installed && Path::new("/bin/busybox").exists(),
             "this test needs root, dockerd and a static busybox"
         );
-        let directory = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         if remaps_users {
             std::fs::write(directory.path().join("subids"), "nobody:200000:65536\nnogroup:200000:65536\n")
                 .expect("it is written");
@@ -121,15 +121,15 @@ impl Dockerd {
 
     fn import_busybox(&self) {
         let root = self.directory.path().join("root");
-        std::fs::create_dir_all(root.join("bin")).expect("a folder can be made");
-        std::fs::create_dir_all(root.join("tmp")).expect("a folder can be made");
+        std::fs::create_dir_all(root.join("bin")).expect("a directory can be made");
+        std::fs::create_dir_all(root.join("tmp")).expect("a directory can be made");
         std::fs::copy("/bin/busybox", root.join("bin/busybox")).expect("busybox can be copied");
         for name in PROGRAMS {
             std::os::unix::fs::symlink("busybox", root.join("bin").join(name)).expect("a link can be made");
         }
         let archive = self.busybox();
         run(Command::new("tar").arg("-C").arg(&root).arg("-cf").arg(&archive).arg("."), "").ok();
-        let path = archive.to_str().expect("temporary folders have plain names");
+        let path = archive.to_str().expect("temporary directories have plain names");
         self.docker(&["import", "--change", "ENV PATH=/bin", "--change", "CMD [\"sh\"]", path, BUSYBOX]).ok();
     }
 

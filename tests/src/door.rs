@@ -49,7 +49,7 @@ enum State {
 impl DockerProxy {
     /// Starts a proxy to this daemon that forwards everything.
     pub fn to(docker: &Dockerd) -> DockerProxy {
-        let directory = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let listener = UnixListener::bind(directory.path().join("sock")).expect("a socket can be made");
         let trap = Arc::<Trap>::default();
         let (daemon, of_thread) = (docker.socket(), trap.clone());

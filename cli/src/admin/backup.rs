@@ -131,7 +131,9 @@ async fn save(
     let client = connection.client().await?;
     let body = match client.request_stream(Request::post(backup::PATH).body(Vec::new())?).await {
         Err(kube::Error::Api(status)) if status.code == 404 => {
-            bail!("the member runs a release without backups: upgrade it, or use `isopod snapshot save`")
+            bail!(
+                "the member runs release 0.1.0, which has no backups: upgrade it, or use `isopod snapshot save`"
+            )
         }
         body => Download(Box::pin(body.context("cannot start the backup")?)),
     };
