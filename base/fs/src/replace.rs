@@ -17,6 +17,7 @@ pub struct Replacement {
     file: File,
     temporary: PathBuf,
     path: PathBuf,
+    is_committed: bool,
 }
 
 impl Replacement {
@@ -26,7 +27,7 @@ impl Replacement {
         // A leftover may have another mode, or be a link. If it cannot be removed, the next step fails.
         drop(fs::remove_file(&temporary));
         let file = File::options().read(true).write(true).create_new(true).mode(mode).open(&temporary)?;
-        Ok(Replacement { file, temporary, path: path.to_owned() })
+        Ok(Replacement { file, temporary, path: path.to_owned(), is_committed: false })
     }
 
     /// The temporary file.
@@ -40,16 +41,17 @@ impl Replacement {
     }
 
     /// Syncs the content and gives it the file's name.
-    pub fn commit(self) -> io::Result<()> {
+    pub fn commit(mut self) -> io::Result<()> {
         self.file.sync_all()?;
-        crate::rename(&self.temporary, &self.path)
+        crate::rename(&self.temporary, &self.path).inspect(|()| self.is_committed = true)
     }
 }
 
 impl Drop for Replacement {
     fn drop(&mut self) {
-        // After a commit there is none.
-        drop(fs::remove_file(&self.temporary));
+        if !self.is_committed {
+            drop(fs::remove_file(&self.temporary));
+        }
     }
 }
 

@@ -108,14 +108,16 @@ impl ServerCertVerifier for Roots {
             }
         } else {
             match verify(&self.store) {
-                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) if self.has_system => {
+                // Any error may be that of a path which the system's CAs do not need, such as an expired cross-signature.
+                Err(own) if self.has_system => {
                     let system = system_roots();
                     if system.is_empty() && self.bundle.is_empty() {
                         let remedy =
                             "this machine has no CA certificates: install the package ca-certificates";
                         return Err(Error::General(remedy.to_owned()));
                     }
-                    verify(&system)?;
+                    let is_unknown = self.bundle.is_empty() || own == CertificateError::UnknownIssuer.into();
+                    verify(&system).map_err(|of_system| if is_unknown { of_system } else { own })?;
                 }
                 verified => verified?,
             }

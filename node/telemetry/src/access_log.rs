@@ -1,6 +1,8 @@
 //! Writes the lines of the access log on a thread of its own, and rotates the file.
 
+use std::fs::File;
 use std::io::{self, Write};
+use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
@@ -30,7 +32,8 @@ pub(crate) struct AccessLog {
 impl AccessLog {
     pub(crate) fn open(path: &Path, dropped: Counter) -> io::Result<AccessLog> {
         let output = Output(if path == Path::new("-") {
-            Box::new(io::stdout())
+            // Its own descriptor, so that a full pipe does not hold the lock of standard output.
+            Box::new(File::from(io::stdout().as_fd().try_clone_to_owned()?))
         } else {
             Box::new(RotatingFile::open(path, 0o640, ROTATE_BYTES)?)
         });
