@@ -23,4 +23,5 @@ pub use self::cel::admission as expressions;
 pub use definition::CLEANUP_FINALIZER;
 pub use kinds::{kinds, only_version, preference, stored_kind};
 pub(crate) use publish::schema_name;
-pub use structural::format::duration_nanos;
+
+pub use crate::duration::duration_nanos;

@@ -18,6 +18,7 @@ pub mod coordination;
 pub mod core;
 pub mod decode;
 pub mod discovery;
+mod duration;
 pub mod events;
 pub mod exposition;
 pub mod field_error;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::apiextensions::structural::format::duration_nanos;
+use crate::duration::duration_nanos;
 use crate::field_error::{FieldErrors, Path};
 use crate::helpers;
 use crate::resource::Target;

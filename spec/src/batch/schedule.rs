@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{AmbiguousOffset, TimeZone};
 
-use crate::apiextensions::structural::format::duration_nanos;
+use crate::duration::duration_nanos;
 
 /// Search horizon: 29 February occurs at least every eight years.
 const DAYS_AHEAD: usize = 8 * 366;

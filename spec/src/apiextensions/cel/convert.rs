@@ -11,10 +11,10 @@ use cel::common::value::{CowVal, Val};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::super::structural::format::duration_nanos;
 use super::super::structural::{Kind, List, Node};
 use super::library;
 use super::shared::Shared;
+use crate::duration::duration_nanos;
 
 /// CEL's reserved words. As field names they may be written like `__if__`.
 const RESERVED: [&str; 21] = [

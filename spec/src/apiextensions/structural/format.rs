@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::jiff::civil::Date;
 
+use crate::duration::duration_nanos;
 use crate::meta;
 
 /// Whether `text` matches the format; true for unknown formats.
@@ -91,43 +92,6 @@ fn is_email(text: &str) -> bool {
     let text = text.strip_suffix('>').and_then(|named| named.rsplit_once('<')).map_or(text, |(_, own)| own);
     let Some((user, host)) = text.rsplit_once('@') else { return false };
     !user.is_empty() && !user.contains(char::is_whitespace) && !host.is_empty() && !host.contains([' ', '@'])
-}
-
-/// Parses a duration such as `1h30m`, `-1.5s`, `2d` or `3 weeks` into nanoseconds; `None` if it is invalid.
-pub fn duration_nanos(text: &str) -> Option<i64> {
-    // Each unit's short name, long name and nanoseconds.
-    const UNITS: [(&str, &str, f64); 8] = [
-        ("ns", "nano", 1.0),
-        ("us µs μs", "micro", 1e3),
-        ("ms", "milli", 1e6),
-        ("s", "sec", 1e9),
-        ("m", "min", 6e10),
-        ("h hr", "hour", 3.6e12),
-        ("d", "day", 8.64e13),
-        ("w wk", "week", 6.048e14),
-    ];
-    let (sign, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (-1.0, rest),
-        None => (1.0, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    let mut nanos = 0.0;
-    while !rest.is_empty() {
-        let end = rest.find(|char: char| !char.is_ascii_digit() && char != '.')?;
-        let number: f64 = rest[..end].parse().ok()?;
-        let after = rest[end..].trim_start();
-        let (unit, after) =
-            after.split_at(after.find(|char: char| !char.is_alphabetic()).unwrap_or(after.len()));
-        let (_, _, size) = UNITS
-            .iter()
-            .find(|(short, long, _)| short.split(' ').any(|own| own == unit) || unit.starts_with(long))?;
-        nanos += number * size;
-        rest = after.trim_start();
-    }
-    let is_empty = text.trim_start_matches(['-', '+']).is_empty();
-    (!is_empty && nanos < i64::MAX as f64).then_some((sign * nanos).round() as i64)
 }
 
 fn is_hex_color(text: &str) -> bool {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::egress::{Egress, InvalidEgressRule};
-use crate::apiextensions::duration_nanos;
+use crate::duration::duration_nanos;
 use crate::field_error::{FieldErrors, Path};
 
 /// Requests that one instance serves before it is replaced. If absent or 1, each request gets a fresh instance.
