@@ -94,7 +94,10 @@ async fn computing_guests_leave_the_worker_thread_unless_scheduling_is_off() {
 
 /// The median number of a flood's requests that are served between a quiet container's request arriving on a socket and being read.
 async fn served_before_a_quiet_request(node: &Node) -> u64 {
-    let (quiet, flooded) = (node.start("hello", |_| ()).await, Arc::new(node.start("hello", |_| ()).await));
+    // Without optimisation, a request with a fresh instance may count as long, and so leave the worker thread.
+    let reused = Instances::Reused(Reuse { requests: 1_000_000, at_a_time: 1, idle: DEADLINE });
+    let quiet = node.start("hello", |spec| spec.instances = reused).await;
+    let flooded = Arc::new(node.start("hello", |spec| spec.instances = reused).await);
     let (mut client, server) = std::os::unix::net::UnixStream::pair().unwrap();
     server.set_nonblocking(true).unwrap();
     let mut server = tokio::net::UnixStream::from_std(server).unwrap();
