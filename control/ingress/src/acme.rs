@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error;
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -73,7 +74,8 @@ impl AcmeConfig {
         };
         let trust = ca_file.as_ref().map_or_else(|| Ok(Trust::system()), bundle)?;
         let client = isopod_http::external(trust.config()).https_only(true).redirect(Policy::none()).build();
-        Ok(AcmeConfig { directory, email, http: Http(client.map_err(|error| isopod_retry::chain(&error))?) })
+        let client = client.map_err(|error| isopod_retry::chain(&error))?;
+        Ok(AcmeConfig { directory, email, http: Http(Arc::new(AssertUnwindSafe(client))) })
     }
 
     fn client(&self) -> AccountBuilder {
@@ -81,8 +83,9 @@ impl AcmeConfig {
     }
 }
 
+/// The wrapper keeps the released [`AcmeConfig`] unwind-safe.
 #[derive(Clone, Debug)]
-struct Http(reqwest::Client);
+struct Http(Arc<AssertUnwindSafe<reqwest::Client>>);
 
 impl HttpClient for Http {
     fn request(
