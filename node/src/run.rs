@@ -119,7 +119,7 @@ pub struct Config {
     pub egress: Egress,
     /// The resource pressure thresholds at which pods are evicted.
     pub eviction: pressure::Config,
-    /// What happens to pods when the node shuts down.
+    /// The handling of pods when the node shuts down.
     pub leave: ShutdownMode,
     /// Persists the node's cluster state, to be passed in at the next start. `None` does not persist it.
     pub keep: Option<PersistFn>,

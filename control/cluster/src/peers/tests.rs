@@ -238,7 +238,7 @@ async fn a_removed_member_is_notified() {
     eventually("connected", || one.status().connected).await;
     two.recorder.removes_all.store(true, Ordering::Relaxed);
     one.peers.send(MemberId(2), Bytes::from_static(b"a message"));
-    let reported_by = tokio::time::timeout(TIMEOUT, one.peers.removed()).await.expect("it is told in time");
+    let reported_by = tokio::time::timeout(TIMEOUT, one.peers.removed()).await.expect("a timely notice");
     assert_eq!(reported_by, MemberId(2));
 }
 

@@ -36,7 +36,7 @@ fn one_member_grows_to_three_and_shrinks_back() {
     cluster.until("it is alone", |cluster| cluster.nodes[0].shared.is_sole_voter().then_some(()));
     cluster.put(0, "/a", "3").expect("it commits alone");
     let reported: Vec<_> = cluster.nodes[0].shared.progress.load().iter().map(|known| known.member).collect();
-    assert_eq!(reported, [MemberId(1)], "nothing is told of those that are gone");
+    assert_eq!(reported, [MemberId(1)], "removed members are not reported");
     cluster.until("the others know", |cluster| {
         let ended = |node: &Node| matches!(node.ended, Some(DriverError::Removed { .. }));
         cluster.nodes[1..].iter().all(ended).then_some(())
