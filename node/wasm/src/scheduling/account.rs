@@ -96,6 +96,12 @@ impl CpuAccount {
         }
     }
 
+    /// Makes the container busy, as if it had flooded the worker threads.
+    #[cfg(test)]
+    pub(crate) fn make_busy(&self) {
+        self.load.charge(Duration::from_secs(60));
+    }
+
     /// How long a runnable guest must pause before its next time slice. Records the pause.
     pub(super) fn throttle(&self) -> Option<Duration> {
         let quota = self.quota()?;

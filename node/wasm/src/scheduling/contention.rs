@@ -95,7 +95,66 @@ impl Contention {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+    use std::net::Ipv4Addr;
+    use std::sync::Arc;
+
+    use tokio::io::AsyncReadExt as _;
+    use tokio::task::{JoinSet, yield_now};
+
+    use super::super::{CpuAccount, GuestKind, GuestTask, Scheduler, Scheduling, thread_cpu_time};
     use super::*;
+
+    /// Sends requests that use one [`QUANTUM`] each. The cost of a real guest's request depends on the build and the machine.
+    async fn flood(scheduler: Arc<Scheduler>, account: Arc<CpuAccount>, served: Arc<AtomicU64>) {
+        loop {
+            scheduler.admit(&account).await;
+            let guest = async {
+                let start = thread_cpu_time();
+                while thread_cpu_time() < start + QUANTUM {}
+            };
+            let kind = GuestKind::Request(Ipv4Addr::LOCALHOST.into());
+            GuestTask::new(account.clone(), kind, guest).run(&scheduler).await;
+            served.fetch_add(1, Relaxed);
+            // As a connection does, which waits for its next request.
+            yield_now().await;
+        }
+    }
+
+    /// The median number of a flood's requests that are served between a quiet request's arrival on a socket and its admission.
+    async fn served_before_a_quiet_request(mode: Scheduling) -> u64 {
+        let scheduler = Arc::new(Scheduler::start(mode, || ()).unwrap());
+        let (busy, quiet, served) = (Arc::default(), CpuAccount::default(), Arc::default());
+        let _clients: JoinSet<()> =
+            (0..256).map(|_| flood(scheduler.clone(), Arc::clone(&busy), Arc::clone(&served))).collect();
+        // The clock is paused, so the flood becomes busy and stays busy whatever share of a core this thread gets.
+        while served.load(Relaxed) < 100 * cores() as u64 {
+            yield_now().await;
+        }
+        tokio::time::advance(WINDOW / 10).await;
+        let (mut client, server) = std::os::unix::net::UnixStream::pair().unwrap();
+        server.set_nonblocking(true).unwrap();
+        let mut server = tokio::net::UnixStream::from_std(server).unwrap();
+        let mut overtaken = Vec::new();
+        for _ in 0..21 {
+            let before = served.load(Relaxed);
+            client.write_all(b"?").unwrap();
+            // A short read, so that the next one waits for the event loop again.
+            assert_eq!(server.read(&mut [0; 2]).await.unwrap(), 1);
+            scheduler.admit(&quiet).await;
+            overtaken.push(served.load(Relaxed) - before);
+        }
+        overtaken.sort_unstable();
+        overtaken[10]
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_container_does_not_wait_behind_a_flood_of_short_requests() {
+        // In a task, because the runtime polls the test's own future ahead of the queued tasks.
+        let overtaken = async |mode| tokio::spawn(served_before_a_quiet_request(mode)).await.unwrap();
+        let (fair, off) = (overtaken(Scheduling::Fair).await, overtaken(Scheduling::Off).await);
+        assert!(fair <= 4 * cores() as u64 && off > 50, "{fair} with fair queuing, {off} without");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_busy_container_queues_only_while_a_quiet_one_is_in_use() {

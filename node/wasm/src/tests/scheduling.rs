@@ -2,10 +2,8 @@
 //!
 //! Each test has one worker thread, and compares CPU times or counts of requests, which other load on the machine does not change.
 
-use std::io::Write as _;
 use std::time::Instant;
 
-use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinSet;
 
 use super::*;
@@ -92,38 +90,16 @@ async fn computing_guests_leave_the_worker_thread_unless_scheduling_is_off() {
     }
 }
 
-/// The median number of a flood's requests that are served between a quiet container's request arriving on a socket and being read.
-async fn served_before_a_quiet_request(node: &Node) -> u64 {
-    // Without optimisation, a request with a fresh instance may count as long, and so leave the worker thread.
-    let reused = Instances::Reused(Reuse { requests: 1_000_000, at_a_time: 1, idle: DEADLINE });
-    let quiet = node.start("hello", |spec| spec.instances = reused).await;
-    let flooded = Arc::new(node.start("hello", |spec| spec.instances = reused).await);
-    let (mut client, server) = std::os::unix::net::UnixStream::pair().unwrap();
-    server.set_nonblocking(true).unwrap();
-    let mut server = tokio::net::UnixStream::from_std(server).unwrap();
-    let _clients = clients(&flooded, "/", 256);
-    let quiet_client = tokio::spawn(async move {
-        let served = || flooded.meter().latencies().map_or(0, |latencies| latencies.count());
-        let mut overtaken = Vec::new();
-        for _ in 0..21 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            let before = served();
-            client.write_all(b"?").unwrap();
-            // A short read, so that the next one waits for the event loop again.
-            assert_eq!(server.read(&mut [0; 2]).await.unwrap(), 1);
-            assert_eq!(get(&quiet, "/").await.unwrap().status(), 200);
-            overtaken.push(served() - before);
-        }
-        overtaken.sort_unstable();
-        overtaken[10]
-    });
-    quiet_client.await.unwrap()
-}
-
 #[tokio::test]
-async fn a_quiet_container_does_not_wait_behind_a_flood_of_short_requests() {
-    let (fair, off) = (node(Scheduling::Fair), node(Scheduling::Off));
-    let overtaken = [served_before_a_quiet_request(&fair).await, served_before_a_quiet_request(&off).await];
-    assert!(overtaken[0] <= 8 && overtaken[1] > 50, "{overtaken:?}");
-    assert!(fair.metric("contention_yields_total") > 0.0);
+async fn a_request_to_a_busy_container_yields_while_a_quiet_one_is_in_use() {
+    let node = Node::new();
+    let (busy, quiet) = (node.start("hello", |_| ()).await, node.start("hello", |_| ()).await);
+    let began = Instant::now();
+    // A second round is needed only if this thread was descheduled for so long that the container is no longer busy.
+    while node.metric("contention_yields_total") == 0.0 {
+        assert!(began.elapsed() < DEADLINE, "no request yields");
+        assert_eq!(get(&quiet, "/").await.unwrap().status(), 200);
+        busy.meter().cpu.make_busy();
+        assert_eq!(get(&busy, "/").await.unwrap().status(), 200);
+    }
 }
