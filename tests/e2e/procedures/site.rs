@@ -232,6 +232,7 @@ impl Site {
         }
         command
             .env_clear()
+            .envs(std::env::vars_os().filter(|(name, _)| name == "ISOPOD_EVICTION_HARD"))
             .env("HOME", self.disk(host))
             .env("KUBECONFIG", "/var/lib/isopod/server/admin.kubeconfig");
         command.env("PATH", format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", self.disk(host).display()));
