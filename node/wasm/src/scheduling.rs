@@ -76,7 +76,7 @@ impl Scheduler {
     /// Stops preempting guests, as if the epoch thread were never scheduled.
     #[cfg(test)]
     pub(crate) fn stop_epochs(&self) {
-        self.ticker.stop();
+        self.ticker.stop_and_wait();
     }
 
     /// Waits until a request to this container may start. Cancel-safe.

@@ -54,7 +54,16 @@ impl Ticker {
         }
     }
 
-    pub(super) fn stop(&self) {
+    /// Returns after the last tick.
+    #[cfg(test)]
+    pub(super) fn stop_and_wait(&self) {
+        self.stop();
+        while self.thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            std::thread::yield_now();
+        }
+    }
+
+    fn stop(&self) {
         self.flags.is_stopped.store(true, Ordering::Release);
         self.unpark();
     }

@@ -112,6 +112,8 @@ async fn a_guest_ends_when_its_client_has_gone() {
 async fn work_after_a_complete_response_runs_for_a_limited_time() {
     for instances in KINDS {
         let (node, container) = start("unruly", instances, Some(5 * SECOND)).await;
+        // A guest that is preempted after the response head has not written the body when it is dropped.
+        node.runtime.host.scheduler.stop_epochs();
         for (path, frames) in [("/after?20", 2), ("/after?21", 1), ("/after?22", 0), ("/after?40", 2)] {
             // A server stops reading at the content length, and a calling guest may not read at all.
             let mut body = call(&container, path, empty_body()).await.unwrap().into_body();
