@@ -215,7 +215,7 @@ async fn headers_that_a_guest_takes_out_again_do_not_stay_with_the_host() {
             let container = within_16_mib(&node, &text.replace("TAKING", taking)).await;
             let is_done = async {
                 while container.meter().counts().working_set_bytes < 4 << 20 {
-                    tokio::task::yield_now().await;
+                    tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             };
             tokio::select! {
@@ -337,11 +337,12 @@ async fn a_long_string_between_the_parts_of_a_component_is_not_copied_by_a_threa
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storm_of_requests_is_held_to_the_handles_of_an_instance() {
-    let node = Node::new();
+    // The first storm fits in the instances and in one caller's share, so none of its requests can time out waiting.
+    let node = Node::with(|config| config.live_instances = 1000);
     let front = node.start("unruly", |_| ()).await;
     let back = node.start("hello", |_| ()).await;
     node.network.hosts.lock().unwrap().insert("back.ns".into(), back.handler().unwrap());
-    assert_eq!(text(get(&front, "/storm?500").await.unwrap()).await, "500 answered\n");
+    assert_eq!(text(get(&front, "/storm?400").await.unwrap()).await, "400 answered\n");
     let Err(CallError::Trap(message)) = get(&front, "/storm?20000").await else { panic!("it is refused") };
     assert!(message.contains("resource table has no free keys"), "{message}");
     for container in [&back, &front] {
@@ -355,20 +356,17 @@ async fn a_storm_of_requests_is_held_to_the_handles_of_an_instance() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storm_of_requests_leaves_room_for_other_callers() {
     let node = Node::with(|config| config.live_instances = 1000);
-    let front = Arc::new(node.start("unruly", |_| ()).await);
-    let back = node.start("hello", |_| ()).await;
-    node.network.hosts.lock().unwrap().insert("back.ns".into(), back.handler().unwrap());
-    let mut storms = tokio::task::JoinSet::new();
-    for _ in 0..8 {
-        let front = front.clone();
-        storms.spawn(async move { text(get(&front, "/storm?5000").await.unwrap()).await });
+    let container = node.start("unruly", |_| ()).await;
+    // More requests than a container admits. Each waits for a body that never arrives.
+    let stalled = |_| {
+        let body = http_body_util::StreamBody::new(futures::stream::pending()).boxed_unsync();
+        container.handler().unwrap().call(Caller { addr: pod().addr }, request("/after?0", body))
+    };
+    let mut storm: Vec<_> = (0..600).map(stalled).collect();
+    for call in &mut storm {
+        assert!(futures::FutureExt::now_or_never(call).is_none());
     }
-    while !storms.is_empty() {
-        assert_eq!(get(&back, "/").await.expect("others are not crowded out").status(), 200);
-        while let Some(stormed) = storms.try_join_next() {
-            assert!(stormed.unwrap().ends_with(" answered\n"));
-        }
-    }
+    assert_eq!(get(&container, "/request").await.expect("others are not crowded out").status(), 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
